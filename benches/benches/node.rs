@@ -11,7 +11,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use bruit_env::{BoxFut, Conn, Listener, Net, real};
+use bruit_env::{BoxFut, Conn, Ends, Listener, Net, real};
 use bruit_node::{Config, JournalConfig, MeshConfig};
 use bruit_wire::nsq::{
     FrameDecoder, FrameType, MAGIC_V2, MessageView, put_finish, put_identify, put_multi_publish, put_publish,
@@ -220,11 +220,14 @@ impl Net for MemoryNet {
 }
 
 impl Listener for MemoryListener {
-    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, Ends)>> {
         Box::pin(async {
             let Some(pipe) = self.connections.recv().await else { return std::future::pending().await };
             let (reader, writer) = tokio::io::split(pipe);
-            Ok((Conn { reader: Box::new(reader), writer: Box::new(writer) }, self.address))
+            Ok((
+                Conn { reader: Box::new(reader), writer: Box::new(writer) },
+                Ends::on_loopback(self.address.port()),
+            ))
         })
     }
 

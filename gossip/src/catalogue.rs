@@ -141,6 +141,8 @@ pub struct Catalogue {
     hosts: Hosts,
     /// How long the others are to wait for this node once it is gone.
     forget_after: Duration,
+    /// Whom this node serves.
+    admission: Option<bruit_wire::trust::Admission>,
     local: BTreeMap<Handle, Instance>,
     listing: listing::Listing,
     /// Deleted names, with the time until which an instance found in the journal counts as older than the delete.
@@ -187,6 +189,7 @@ impl Catalogue {
             me,
             facts: BTreeMap::from([(me, Fact::new(generation))]),
             forget_after: crate::REMEMBERED,
+            admission: None,
             changed: 1,
             changed_names: 1,
             ..Self::default()

@@ -7,6 +7,7 @@
 //! Time comes in with each call and all timers are kept here, so the same inputs give the same outputs.
 
 mod addressing;
+mod admission;
 mod ahead;
 mod down;
 mod exchange;

@@ -193,6 +193,12 @@ impl View {
         self.storages.get(&id).map_or(crate::REMEMBERED, |said| said.forget_after)
     }
 
+    /// Return whom a member serves. `None` until it has said so, which 0.7.0 never does.
+    #[must_use]
+    pub fn admission(&self, id: NodeId) -> Option<&bruit_wire::trust::Admission> {
+        self.storages.get(&id)?.admission.as_ref()
+    }
+
     /// Whether a member says that it has been told to stop. Releases before 0.7.0 do not say.
     #[doc(hidden)]
     #[must_use]

@@ -106,6 +106,8 @@ fn config(dir: &Path, size: u64, body_max: usize) -> Config {
         ..Config::default()
     };
     config.mesh.gossip_address = None;
+    // It has no port. The sidecar has checked whoever gets here.
+    config.auth.trust = Some(crate::Trusted::ANY);
     (config.copies.copies, config.copies.synced) = (1, 1);
 
     config.journal.segment_size = 16 << 20;

@@ -5,7 +5,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use bruit_env::{BoxFut, Conn, Env, Listener, exit::Exiting};
+use bruit_env::{BoxFut, Conn, Ends, Env, Listener, exit::Exiting};
 use tokio::{select, sync::Mutex, time::sleep};
 
 /// The pause after a failed accept.
@@ -17,7 +17,7 @@ struct SharedListener {
 }
 
 impl Listener for SharedListener {
-    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, Ends)>> {
         Box::pin(async { self.listener.lock().await.accept().await })
     }
 

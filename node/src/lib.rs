@@ -5,6 +5,7 @@
 //! the broker's commit loop, and goes out through [`bruit_clients`] again. The [`bruit_cluster`] finds other nodes and tells them
 //! what this node holds; messages of other nodes come through the [`bruit_relay`].
 
+mod admission;
 mod buffer;
 mod client_port;
 mod data;
@@ -26,7 +27,7 @@ pub use self::{
     error::RunError,
     running::{Ready, run, run_with},
 };
-pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard, Optional};
+pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard};
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 #[doc(hidden)]
 pub use bruit_config::PushDeclaration;
@@ -37,3 +38,4 @@ pub use bruit_config::{
     TlsVersion, WhenAlone,
 };
 pub use bruit_http::listen::ListenError;
+pub use bruit_wire::trust::Trusted;

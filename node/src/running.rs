@@ -2,7 +2,7 @@
 
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
-use bruit_access::auth::{Auth, HttpGuard};
+use bruit_access::auth::Auth;
 use bruit_admin::http::{self, HttpState};
 use bruit_broker::{Broker, Location, Tasks};
 use bruit_clients::{Parts, ServerFacts, serve_routed};
@@ -31,6 +31,7 @@ use tokio::{
 };
 
 use crate::{
+    admission::Gatekeeper,
     client_port,
     data::{self, DataDirectory, DataError},
     error::RunError,
@@ -248,6 +249,7 @@ pub(crate) async fn start(
     let began = Instant::now();
     address.apply(&mut config);
     let mut data = data::open(&env, &config.data_path).await?;
+    let mut gatekeeper = Gatekeeper::open(&config, &env, &data).await?;
     let ((exit, exiting), (mesh_exit, mesh_exiting)) = (exit::channel(), exit::channel());
     let auth_options = options.auth(Some(config.data_path.clone()));
     let auth =
@@ -259,10 +261,11 @@ pub(crate) async fn start(
     let (http_address, https_address) = (http.http_address(), http.https_address());
     let lookup_http_address = http.lookup_http_address();
     let registry = listen_in_background(&env, config.classic.listen, "lookupd-listen-tcp").await?;
-    let unreadable = |error| DataError::Unusable { path: config.data_path.clone(), error };
     let Storage { broker, tasks, recovery, commit_exit } =
         Storage::open(&config, address, options, &env, &mut data).await?;
     nsqd_import::run(&env, &config.data_path, &broker).await?;
+    gatekeeper.guard_gossip(&mut config).await?;
+    let unreadable = |error| DataError::Unusable { path: config.data_path.clone(), error };
     let joining = bruit_cluster::Opening {
         config: &config,
         env: &env,
@@ -277,7 +280,8 @@ pub(crate) async fn start(
     drain::resume(&env, &config.data_path, &broker, &mesh).await.map_err(unreadable)?;
     config.broadcast_addresses = broadcast_addresses;
     let ports = Ports { tcp: tcp_address.port(), http: http_address.map_or(0, |address| address.port()) };
-    warn_of_open_http(&config, http_address.or(lookup_http_address), mesh_ready.as_ref());
+    // Before replication announces the status that has it.
+    mesh.announce_admission(gatekeeper.gate.admission());
     // Before anybody can consume.
     follow_policies(&config, &env, &broker, &mesh, &exiting).await;
     let replication = Replication::start_with(&config, options, &env, &broker, &mesh, mesh_exiting);
@@ -304,6 +308,7 @@ pub(crate) async fn start(
         replication,
         homes,
         auth,
+        gate: Arc::clone(&gatekeeper.gate),
     };
     let retired = retire_on_request(&figures, &exiting);
     let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
@@ -313,7 +318,7 @@ pub(crate) async fn start(
     let state = HttpState::new(figures, lookups, ports);
     let queues = Arc::clone(&state.as_ref().queues);
     queues.router.keep_always(options.keep_routed);
-    let (peers, served) = serve_http(http, state, &exiting).await;
+    let (peers, served) = serve_http(http, state, gatekeeper, &exiting).await;
     deliveries.declarer.begin(&queues);
     let port_exit = tcp.map(|tcp| serve_tcp(tcp, &queues, facts, &exiting));
     let says = Ready {
@@ -368,10 +373,11 @@ fn start_upkeep(node: &NodeParts, acceptor: Option<Arc<TlsAcceptor>>, ports: Por
     statsd::start(node, ports.http, exiting);
 }
 
-/// Answer other nodes while the first result is kept. Once the node has heard of routes and homes, answer clients until it exits.
+/// Answer other nodes while the first result is kept. Once the node has heard of routes, homes and tokens, answer clients until it exits.
 async fn serve_http(
     listeners: http::Listeners,
     state: HttpState,
+    gatekeeper: Gatekeeper,
     exiting: &Exiting,
 ) -> (Arc<http::App>, Vec<oneshot::Receiver<()>>) {
     let sqs = (state.config.role == Role::Node).then(|| bruit_sqs::start(&state, exiting));
@@ -381,9 +387,11 @@ async fn serve_http(
     state
         .env
         .spawn_until(exiting, Arc::clone(&queues).move_dead_letters(Arc::new(bruit_queues::DeadTo(queues))));
+    state.watch.follow_gate(Arc::clone(&gatekeeper.gate), gatekeeper.unprepared.clone());
     let peers = http::answer_peers(&state, sqs.clone());
 
     state.mesh.hear_policies().await;
+    gatekeeper.follow(state.mesh.clone(), exiting);
     (peers, listeners.serve(&state, sqs.as_ref(), exiting))
 }
 
@@ -496,12 +504,13 @@ fn follow_secrets(node: &NodeParts, acceptor: Option<Arc<TlsAcceptor>>, exiting:
 
 /// What clients are told, and what they may do.
 fn server_facts(node: &NodeParts, acceptor: Option<Arc<TlsAcceptor>>) -> Arc<ServerFacts> {
-    let NodeParts { config, env, auth, .. } = node;
+    let NodeParts { config, env, auth, gate, .. } = node;
     Arc::new(ServerFacts {
         limits: config.limits.clone(),
         version: NSQ_VERSION,
         location: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
         auth: auth.clone(),
+        gate: Arc::clone(gate),
         mesh: Some(node.mesh.clone()),
         acceptor,
         threads: env.client_threads.clone(),
@@ -527,17 +536,6 @@ fn retire_on_request(node: &NodeParts, exiting: &Exiting) -> oneshot::Receiver<(
     retired
 }
 
-/// NSQ's tools show no tokens, so none is asked for by default, also where it would be wise.
-fn warn_of_open_http(config: &Config, http: Option<SocketAddr>, mesh: Option<&MeshReady>) {
-    let is_open = config.auth.http == HttpGuard::Off && http.is_some_and(|http| !http.ip().is_loopback());
-    if let Some(http) = http.filter(|_| is_open && mesh.is_some_and(|mesh| mesh.sealed)) {
-        tracing::warn!(
-            "whoever reaches HTTP at {http} can pause, empty and delete queues in the whole mesh: give --http-auth and \
-             tokens (bruit help security), or bind --http-address to this host"
-        );
-    }
-}
-
 /// Listen for clients, if the node accepts any.
 async fn listen_to_clients(
     config: &Config,
@@ -556,7 +554,7 @@ async fn listen_to_clients(
 /// Let classic nsqds register at a listener, and return its address.
 fn serve_registry(node: &NodeParts, tcp: Box<dyn Listener>, http: u16, exit: &Exiting) -> Option<SocketAddr> {
     let address = tcp.local_addr().ok();
-    let registry = Registry::new(&node.config, &node.env, &node.mesh, http, &*tcp);
+    let registry = Registry::new(&node.config, &node.env, &node.mesh, &node.gate, http, &*tcp);
     node.env.spawn_until(exit, registry.serve(tcp, exit.clone()));
     address
 }

@@ -23,6 +23,7 @@
 //! - [`relay`], [`invitation`]: how one node consumes a channel of another, and is asked to.
 //! - [`replication`]: how one node keeps copies of another's messages.
 //! - [`auth`]: what a secret allows, according to an authorisation server.
+//! - [`trust`]: the addresses that need no secret.
 //! - [`TlsSession`]: the result of a handshake, as `/stats` shows it.
 //! - [`lookup`]: how nsqlookupd's HTTP API describes a node.
 //! - [`registration`]: protocol V1, in which a classic nsqd tells an nsqlookupd what it holds.
@@ -60,6 +61,7 @@ mod text;
 mod tls;
 mod topic_key;
 pub mod trunk;
+pub mod trust;
 
 #[doc(hidden)]
 pub use capabilities::{Capabilities, Capability};

@@ -9,14 +9,14 @@
 //! value its generation (u64 LE) | flags: 1 keeps copies, 2 its disk has failed, 4 is new, 8 misses a seed,
 //!       16 is transient, 32 is full, 64 is stopping | capabilities (u64 LE) | interest
 //!       | from which change of its fact on it lists all its channels (u64 LE), or 0
-//!       | for how many seconds it is to be awaited once it is gone (u32 LE)
-//!
+//!       | for how many seconds it is to be awaited once it is gone (u32 LE) | whom it serves
 //! ```
 //!
-//! The value ends early if all that would follow is 0, and a day.
+//! The value ends early if all that would follow is 0, a day, and no [`Admission`].
 
 use std::{collections::BTreeMap, time::Duration};
 
+use bruit_wire::trust::Admission;
 use bytes::Bytes;
 
 use super::{Catalogue, NewsKey, notes::Note};
@@ -69,6 +69,7 @@ pub(crate) struct Statement {
     pub(super) complete_from: Option<u64>,
     pub(crate) forget_after: Duration,
     pub(crate) is_stopping: bool,
+    pub(crate) admission: Option<Admission>,
 }
 
 pub(super) fn storage_key(node: NodeId) -> Vec<u8> {
@@ -96,8 +97,16 @@ impl Catalogue {
             complete_from,
             forget_after,
             is_stopping,
+            admission: self.admission.clone(),
         };
         self.announce_statement(now, &statement)
+    }
+
+    /// Say whom this node serves, now or when it speaks of its disk. Return the note to broadcast.
+    pub(crate) fn announce_admission(&mut self, now: Now, admission: Admission) -> Option<(NewsKey, Bytes)> {
+        self.admission = Some(admission);
+        let said = self.present_statement()?;
+        self.announce_statement(now, &Statement { admission: self.admission.clone(), ..said })
     }
 
     /// Say how long this node is to be awaited, now or when it speaks of its disk. Return the note to broadcast.
@@ -164,6 +173,7 @@ impl Catalogue {
             complete_from,
             forget_after,
             is_stopping,
+            admission,
         } = statement;
         let seniority = match storage.seniority {
             Seniority::Established => 0,
@@ -179,12 +189,14 @@ impl Catalogue {
         let mut value =
             [&generation.to_le_bytes()[..], &[flags], &capabilities.to_bytes(), &interest.to_bytes()]
                 .concat();
-        if complete_from.is_some() || *forget_after != REMEMBERED {
+        let has_more = *forget_after != REMEMBERED || admission.is_some();
+        if complete_from.is_some() || has_more {
             value.extend(complete_from.unwrap_or(0).to_le_bytes());
         }
-        if *forget_after != REMEMBERED {
+        if has_more {
             value.extend((forget_after.as_secs() as u32).to_le_bytes());
         }
+        value.extend(admission.iter().flat_map(Admission::to_bytes));
         self.write_storage(now, self.me, &value)
     }
 
@@ -233,6 +245,7 @@ impl Catalogue {
             complete_from,
             forget_after,
             is_stopping,
+            admission: Admission::parse(rest),
         };
         self.storages.insert(node, statement);
     }
@@ -324,6 +337,28 @@ mod tests {
         let mut hearer = Catalogue::new(NodeId::new(2), 1, About::default());
         hearer.hear_note(NOW, &teller.announce_storage(NOW, 3, storage(true)).unwrap().1);
         assert_eq!(hearer.storages[&node].interest, interest);
+    }
+
+    #[test]
+    fn the_longest_status_with_the_longest_admission_arrives() {
+        let node = NodeId::new(1);
+        let seniority = Seniority::New;
+        let storage =
+            Storage { holds_copies: true, has_failed: false, is_full: false, is_transient: false, seniority };
+        let networks = "10.1.0.0/24,10.2.0.0/24,10.3.0.0/24,10.4.0.0/24,10.5.0.0/24,10.6.0.0/24";
+        let admission = Admission::new(true, networks.parse().unwrap());
+        let channels = (0..160).map(|number| crate::ChannelHash::of("orders", &format!("c{number}")));
+
+        let mut teller = Catalogue::new(node, 3, About::default());
+        assert_eq!(teller.announce_admission(NOW, admission.clone()), None);
+        teller.announce_storage(NOW, 3, storage).unwrap();
+        let (_, note) = teller.announce_interest(NOW, 3, Interest::new(1, channels)).unwrap();
+        assert_eq!(note.len(), super::super::news::NEWS_MAX - 1);
+
+        let mut hearer = Catalogue::new(NodeId::new(2), 1, About::default());
+        hearer.hear_note(NOW, &note);
+        assert_eq!(hearer.storages[&node].admission, Some(admission));
+        assert_eq!(hearer.forget_after(node), REMEMBERED);
     }
 
     #[test]

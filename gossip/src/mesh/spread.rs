@@ -250,7 +250,7 @@ impl Mesh {
         self.tell_written(now, written)
     }
 
-    fn tell_written(&mut self, now: Now, written: Vec<(NewsKey, Bytes)>) -> Option<Excerpt> {
+    pub(super) fn tell_written(&mut self, now: Now, written: Vec<(NewsKey, Bytes)>) -> Option<Excerpt> {
         let mut notes = Vec::new();
         for (key, note) in written {
             self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());

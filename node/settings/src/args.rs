@@ -12,7 +12,7 @@ use super::{
 use crate::text::plain;
 
 /// The settings that `-h` shows. `--help` shows all.
-const EVERYDAY: [&str; 14] = [
+const EVERYDAY: [&str; 15] = [
     "tcp-address",
     "http-address",
     "data-path",
@@ -24,6 +24,7 @@ const EVERYDAY: [&str; 14] = [
     "min-free-disk",
     "tls-cert",
     "tls-key",
+    "trust",
     "auth-tokens-file",
     "max-msg-size",
     "msg-timeout",
@@ -113,7 +114,7 @@ fn arg(setting: &'static Setting, defaults: &Config) -> Arg {
         Effect::Option { show, .. } => show(&Options::default()),
         Effect::Both { show, .. } => show(defaults, &Options::default()),
         Effect::Secret { .. } => String::new(),
-        Effect::Ignored(_) => return arg.hide(true),
+        Effect::Ignored(_) | Effect::Removed => return arg.hide(true),
     };
     let default = if default.is_empty() { default } else { format!(" [default: {default}]") };
     arg.help(format!("{}{default}", setting.help))

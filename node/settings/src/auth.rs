@@ -2,34 +2,49 @@
 
 use std::time::Duration;
 
-use bruit_access::auth::KeyLocation;
-use bruit_access::auth::{AuthConfig, HttpGuard, Optional};
-use bruit_config::{Config, Options, TlsRequired};
+use bruit_access::auth::{AuthConfig, KeyLocation};
+use bruit_config::{Config, Options};
+use bruit_wire::trust::Trusted;
 
-use super::{check::at_least, choice::Word, form::Form};
+use super::{Texts, check::at_least, choice::Word, form::Form, table::SETTINGS};
 
 /// Report invalid settings in `problems`.
 pub(super) fn check(auth: &AuthConfig, problems: &mut Vec<String>) {
     let least = Duration::from_millis(1);
     at_least("http-client-connect-timeout", auth.connect_timeout, least, problems);
     at_least("http-client-request-timeout", auth.request_timeout, least, problems);
-    if auth.http != HttpGuard::Off && !auth.is_enabled() {
-        problems.push(format!(
-            "--http-auth={} lets nobody in: say who may with --auth-tokens-file or --auth-http-address",
-            Word.show(&auth.http)
-        ));
+}
+
+/// Check that `--http-auth`, if it is written, has tokens to ask for.
+pub(super) fn check_guard(auth: &AuthConfig, texts: &Texts) -> Option<String> {
+    (texts.contains_key("http-auth") && !auth.is_enabled()).then(|| {
+        let value = Word.show(&auth.http);
+        format!(
+            "--http-auth={value} lets nobody in: say who may with --auth-tokens-file or --auth-http-address"
+        )
+    })
+}
+
+/// Take out the settings that `--trust` has replaced, and return a sentence for each.
+pub(super) fn take_removed(texts: &mut Texts) -> Vec<String> {
+    let mut problems = Vec::new();
+    for setting in SETTINGS {
+        let Some(given) = texts.get(setting.name) else { continue };
+        let is_off = given.text.trim().eq_ignore_ascii_case("off");
+        let remedy = match setting.name {
+            "auth-optional" if is_off => "remove it. Only --trust lets in clients without a token now",
+            "auth-optional" => {
+                "write --trust any instead, or name in --trust the hosts that have no token yet"
+            }
+            "http-auth" if is_off => {
+                "remove it, and name in --trust the hosts whose clients have no token, or write --trust any"
+            }
+            _ => continue,
+        };
+        problems.push(format!("{} = {} no longer exists: {remedy}", given.name_of(setting), given.text));
+        texts.remove(setting.name);
     }
-    if auth.optional != Optional::Off && !auth.is_enabled() {
-        problems.push(
-            "--auth-optional has no tokens to check: give --auth-tokens-file or --auth-http-address"
-                .to_owned(),
-        );
-    } else if auth.optional == Optional::Http && auth.http == HttpGuard::Off {
-        problems.push(
-            "--auth-optional=http has nothing to check: say what will need a token with --http-auth"
-                .to_owned(),
-        );
-    }
+    problems
 }
 
 /// Check the settings for JWTs.
@@ -55,62 +70,80 @@ pub(super) fn check_issuer(
     Ok(())
 }
 
-/// Say what stays open although there are tokens.
-pub(super) fn warn(config: &Config, warnings: &mut Vec<String>) {
-    let auth = &config.auth;
-    if auth.optional != Optional::Off {
-        warnings.push(format!(
-            "--auth-optional={} lets in clients without a token: remove it once `bruit unauthorized` lists nobody",
-            Word.show(&auth.optional)
-        ));
+/// Say where a setting does less than it seems to.
+pub(super) fn warn(config: &Config, texts: &Texts, warnings: &mut Vec<String>) {
+    if config.auth.is_enabled() && config.auth.trust.as_ref().is_some_and(Trusted::is_any) {
+        warnings.push(
+            "--trust any lets in everybody, whatever the tokens say: remove it once `bruit unauthorized` lists nobody".to_owned(),
+        );
     }
-    let open = match (config.http_address, config.mesh.lookupd_http_address) {
-        _ if !auth.is_enabled() || auth.http != HttpGuard::Off => return,
-        (Some(_), _) => "--http-address can publish and delete",
-        (None, Some(_)) if config.tls.required != TlsRequired::Everywhere => {
-            "the port for lookups can delete"
-        }
-        (None, _) => return,
-    };
-    warnings.push(format!(
-        "clients have to AUTH, but anyone who reaches {open} without a token: see --http-auth"
-    ));
+    if config.has_gossip_to_guard() && texts.contains_key("gossip-address") {
+        warnings.push(
+            "--gossip-address has no effect without a secret: a node with tokens, client certificates or Unix sockets lets no \
+             other user of this host join it"
+                .to_owned(),
+        );
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use bruit_access::auth::auth_server;
 
-    use super::*;
+    use super::{super::tests::resolve, *};
     use crate::form::{List, UrlBy};
+
+    const TOKENS: &str = "--auth-tokens-file=tokens.toml";
 
     #[test]
     fn a_guard_needs_to_know_whom_to_let_in() {
-        let told = |config: AuthConfig| {
-            let mut problems = Vec::new();
-            check(&config, &mut problems);
-            problems.concat()
-        };
-        let guarded = AuthConfig { http: HttpGuard::Changes, ..AuthConfig::default() };
-        assert!(told(guarded.clone()).starts_with("--http-auth=changes lets nobody in"));
-        assert_eq!(told(AuthConfig { tokens_file: Some("tokens.toml".into()), ..guarded }), "");
-        let early = AuthConfig { optional: Optional::Http, ..AuthConfig::default() };
-        assert!(told(early.clone()).contains("no tokens to check"));
-        assert!(told(AuthConfig { tokens_file: Some("t".into()), ..early }).contains("with --http-auth"));
-        let hasty = AuthConfig { request_timeout: Duration::ZERO, ..AuthConfig::default() };
-        assert!(told(hasty).contains("--http-client-request-timeout is 0s"));
+        assert!(
+            resolve(&["--http-auth=changes"], &[])
+                .unwrap_err()
+                .starts_with("--http-auth=changes lets nobody in")
+        );
+        assert!(resolve(&["--http-auth=changes", TOKENS], &[]).is_ok());
+        let error = resolve(&["--http-client-request-timeout=0s"], &[]).unwrap_err();
+        assert!(error.contains("--http-client-request-timeout is 0s"));
     }
 
     #[test]
-    fn an_unprotected_port_beside_a_protected_one_is_mentioned() {
-        let warnings = |flags: &[&str]| super::super::tests::resolve(flags, &[]).unwrap().warnings.concat();
-        let locked = "--auth-tokens-file=tokens.toml";
-        assert!(warnings(&[locked]).contains("see --http-auth"));
-        assert_eq!(warnings(&[locked, "--http-auth=changes"]), "");
-        assert_eq!(warnings(&[locked, "--http-address="]), "");
-        assert!(warnings(&[locked, "--http-address=", "--lookupd-http-address=:1"]).contains("lookups"));
-        assert!(warnings(&[locked, "--http-auth=all", "--auth-optional=all"]).contains("lets in clients"));
-        assert_eq!(warnings(&[]), "");
+    fn the_removed_settings_name_their_replacement_beside_every_other_problem() {
+        let error = resolve(&["--http-auth=OFF", "--max-rdy-count=0"], &[("BRUIT_AUTH_OPTIONAL", "all")])
+            .unwrap_err();
+        let [http, optional, other] = Vec::from_iter(error.lines())[..] else { panic!("{error}") };
+        assert!(http.starts_with("--http-auth = OFF no longer exists") && http.contains("--trust"), "{http}");
+        assert!(
+            optional.starts_with("BRUIT_AUTH_OPTIONAL = all") && optional.contains("--trust any"),
+            "{optional}"
+        );
+        assert!(other.contains("--max-rdy-count"));
+        assert_eq!(resolve(&["--auth-optional=off", "--copies=x"], &[]).unwrap_err().lines().count(), 2);
+    }
+
+    #[test]
+    fn trust_is_a_list_and_an_empty_one_is_not_written() {
+        let trust = |flags: &[&str], variables| resolve(flags, variables).unwrap().config.auth.trust;
+        let both = trust(&["--trust=localhost", "--trust", "10.0.0.0/8"], &[]);
+        assert_eq!(both, trust(&[], &[("BRUIT_TRUST", "\"10.0.0.0/8, localhost\"\r")]));
+        assert_eq!(both.unwrap().to_string(), "localhost,10.0.0.0/8");
+        assert_eq!((trust(&["--trust="], &[]), trust(&[], &[("BRUIT_TRUST", "")])), (None, None));
+        assert!(resolve(&["--trust=web-1"], &[]).unwrap_err().contains("write an IP address"));
+    }
+
+    #[test]
+    fn tokens_that_keep_nobody_out_and_gossip_that_stays_off_are_mentioned() {
+        let warnings = |flags: &[&str]| resolve(flags, &[]).unwrap().warnings.concat();
+        assert!(warnings(&[TOKENS, "--trust=any"]).contains("lets in everybody"));
+        assert!(warnings(&[TOKENS, "--gossip-address=127.0.0.1:1"]).contains("without a secret"));
+        for quiet in [
+            &[TOKENS][..],
+            &[TOKENS, "--trust=localhost"],
+            &["--trust=any"],
+            &["--gossip-address=127.0.0.1:1"],
+        ] {
+            assert_eq!(warnings(quiet), "");
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Settings that take one of a few words. One table of words per type serves parsing, display and error messages.
 
-use bruit_access::auth::{AuthMethod, HttpGuard, Optional};
+use bruit_access::auth::{AuthMethod, HttpGuard};
 use bruit_config::{LogFormat, Relay, WhenAlone};
 use bruit_gossip::Profile;
 use bruit_journal::Durability;
@@ -84,13 +84,7 @@ impl Choice for AuthMethod {
 }
 
 impl Choice for HttpGuard {
-    const WORDS: &'static [(&'static str, Self)] =
-        &[("off", Self::Off), ("changes", Self::Changes), ("all", Self::All)];
-}
-
-impl Choice for Optional {
-    const WORDS: &'static [(&'static str, Self)] =
-        &[("off", Self::Off), ("http", Self::Http), ("all", Self::All)];
+    const WORDS: &'static [(&'static str, Self)] = &[("all", Self::All), ("changes", Self::Changes)];
 }
 
 impl Choice for TlsRequired {
@@ -148,7 +142,7 @@ mod tests {
         all::<Relay>("auto or off");
         all::<LogFormat>("text or json");
         all::<AuthMethod>("get or post");
-        all::<HttpGuard>("off, changes or all");
+        all::<HttpGuard>("all or changes");
         all::<TlsRequired>("true, tcp-https or false");
         all::<ClientAuth>("require-verify or nothing");
         all::<TlsVersion>("tls1.2 or tls1.3");

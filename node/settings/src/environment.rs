@@ -76,7 +76,7 @@ fn turns_off(setting: &Setting, defaults: &Config) -> bool {
             apply(&mut changed, "").is_ok() && show(&changed) != show(&Options::default())
         }
         Effect::Both { show, .. } => !show(defaults, &Options::default()).is_empty(),
-        Effect::Secret { .. } | Effect::Ignored(_) => false,
+        Effect::Secret { .. } | Effect::Ignored(_) | Effect::Removed => false,
     }
 }
 

@@ -173,6 +173,18 @@ impl Resolved {
         flags: &Flags,
         environment: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<Self, SettingsError> {
+        Self::inspect(persona, flags, environment)?.into_valid()
+    }
+
+    /// The same, but go on past the settings that do not go together, so that the files which the others name can be checked too.
+    ///
+    /// # Errors
+    /// A setting cannot be read at all.
+    pub fn inspect(
+        persona: Persona,
+        flags: &Flags,
+        environment: impl Iterator<Item = (OsString, OsString)>,
+    ) -> Result<Inspected, SettingsError> {
         let mut warnings = Vec::new();
         let defaults = persona.defaults(defaults());
         let (variables, file) = environment::read(environment, &defaults, &mut warnings)?;
@@ -188,7 +200,7 @@ impl Resolved {
         }
 
         persona.translate(&mut texts);
-        Self::from_texts(defaults, &texts, warnings)
+        Self::from_texts(defaults, texts, warnings)
     }
 
     /// What [`Settings::from_files`] returns, and the options.
@@ -200,20 +212,40 @@ impl Resolved {
         for (name, content) in files {
             texts.extend(parse_file(Persona::Bruit, Path::new(name), content, &mut warnings)?);
         }
-        Self::from_texts(defaults, &texts, warnings)
+        Self::from_texts(defaults, texts, warnings)?.into_valid()
     }
 
-    fn from_texts(defaults: Config, texts: &Texts, mut warnings: Vec<String>) -> Result<Self, SettingsError> {
-        let (config, options) = apply(defaults, texts, &mut warnings)?;
-        let mut problems = check::check(&config);
+    fn from_texts(
+        defaults: Config,
+        mut texts: Texts,
+        mut warnings: Vec<String>,
+    ) -> Result<Inspected, SettingsError> {
+        let mut problems = auth::take_removed(&mut texts);
+        let (config, options) = match apply(defaults, &texts, &mut warnings) {
+            Ok(applied) => applied,
+            Err(SettingsError(unreadable)) => return Err(SettingsError([problems, unreadable].concat())),
+        };
+        problems.extend(check::check(&config));
+        problems.extend(auth::check_guard(&config.auth, &texts));
         problems.extend(check::region(&config, &options));
         problems.extend(check::forget_after(&options));
         problems.extend(auth::check_issuer(&config.auth, &options, &mut warnings).err());
-        if !problems.is_empty() {
-            return Err(SettingsError(problems));
-        }
-        let rows = rows(&config, &options, texts);
-        Ok(Self { settings: Settings { config, warnings, rows }, options })
+        let rows = rows(&config, &options, &texts);
+        Ok(Inspected { resolved: Self { settings: Settings { config, warnings, rows }, options }, problems })
+    }
+}
+
+/// Settings with which a node may not start.
+#[derive(Debug)]
+pub struct Inspected {
+    pub resolved: Resolved,
+    /// Why it would not, one sentence each.
+    pub problems: Vec<String>,
+}
+
+impl Inspected {
+    fn into_valid(self) -> Result<Resolved, SettingsError> {
+        if self.problems.is_empty() { Ok(self.resolved) } else { Err(SettingsError(self.problems)) }
     }
 }
 
@@ -277,6 +309,7 @@ fn apply(
                 problems.push(format!("{name}: {:?} is neither true nor false", given.text));
             }
             Effect::Ignored(why) => warnings.push(format!("{name} has no effect here: {why}")),
+            Effect::Removed => {}
         }
     }
     if !problems.is_empty() {
@@ -285,8 +318,8 @@ fn apply(
     config.mesh.secret = mesh::choose_secret(secrets)?;
     settle(&mut config, texts, warnings);
     tls::settle(&mut config.tls, texts, warnings);
-    auth::warn(&config, warnings);
     mesh::settle(&mut config.mesh, |name| texts.contains_key(name));
+    auth::warn(&config, texts, warnings);
     let secret_file = texts.get("cluster-secret-file").map(|given| given.text.as_str());
     mesh::warn(&config.mesh, secret_file, warnings);
     // A port that the user names is the only one to use.
@@ -352,7 +385,7 @@ fn rows(config: &Config, options: &Options, texts: &Texts) -> Vec<Row> {
             // A setting that cannot be a flag has a row only if it is given: `--help` does not list it either.
             Effect::Secret { .. } if given.is_none() && setting.shape == Shape::Hidden => continue,
             Effect::Secret { show, .. } => given.map(|given| show(&given.text)).unwrap_or_default(),
-            Effect::Ignored(_) => continue,
+            Effect::Ignored(_) | Effect::Removed => continue,
         };
         let origin = given.map_or(Origin::Default, |given| given.origin.clone());
         rows.push(Row { name: setting.name, help: setting.help, value, origin });

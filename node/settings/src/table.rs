@@ -5,6 +5,7 @@
 use bruit_access::auth::auth_server;
 use bruit_config::{Config, Options, Pki};
 use bruit_gossip::Secret;
+use bruit_wire::trust::Trusted;
 
 use super::{
     choice::Word,
@@ -81,6 +82,8 @@ pub(super) enum Effect {
     },
     /// An nsqd setting without meaning here: accepted with a warning that says why.
     Ignored(&'static str),
+    /// A former setting, which stops the start with a sentence that names its replacement.
+    Removed,
 }
 
 impl Setting {
@@ -156,6 +159,17 @@ macro_rules! listener {
 
 const fn ignored(name: &'static str, shape: Shape, why: &'static str) -> Setting {
     Setting { name, value_name: "VALUE", help: "", file_key: None, shape, effect: Effect::Ignored(why) }
+}
+
+const fn removed(name: &'static str) -> Setting {
+    Setting {
+        name,
+        value_name: "VALUE",
+        help: "",
+        file_key: None,
+        shape: Shape::One,
+        effect: Effect::Removed,
+    }
 }
 
 /// A file of the operator's own certificates; empty means none.
@@ -390,11 +404,11 @@ pub(super) static SETTINGS: &[Setting] = &[
         "File with a token to show when fetching those keys"),
     option!("auth-recheck-subscriptions", "BOOL", Word, Switch, auth_recheck_subscriptions,
         "End an NSQ subscription once the authorisation server no longer allows it, which nsqd does not"),
+    applied!("trust", "LIST", Optional(str::parse::<Trusted>), Many, auth.trust,
+        "Addresses that need no token: networks such as 10.0.0.0/24, localhost or any. Without tokens, this host needs none anyway"),
     applied!("http-auth", "WHAT", Word, One, auth.http,
-        "Which HTTP requests need a token: off, changes (publishing and other changes) or all"),
-    applied!("auth-optional", "WHERE", Word, One, auth.optional,
-        "While tokens are introduced, let in those who would be refused, and list them (`bruit unauthorized`): \
-         off, http or all"),
+        "With tokens, which HTTP requests need one: all, or changes (publishing, reading messages and other changes)"),
+    removed("auth-optional"),
     applied!("warn-unread", "TIME", GoDuration, Duration, alarms.unread,
         "Warn of a queue whose messages nobody has read for this long (`bruit help troubleshooting`)"),
     applied!("warn-behind", "TIME", GoDuration, Duration, alarms.behind,

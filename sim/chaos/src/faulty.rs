@@ -11,7 +11,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_env::{AlignedBuf, BoxFut, Conn, DirEntry, DirLock, Disk, DiskFile, Env, Listener, Net, Open};
+use bruit_env::{
+    AlignedBuf, BoxFut, Conn, DirEntry, DirLock, Disk, DiskFile, Ends, Env, Listener, Net, Open,
+};
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use parking_lot::Mutex;
@@ -132,7 +134,7 @@ struct BehindFaultProxy {
 }
 
 impl Listener for BehindFaultProxy {
-    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, Ends)>> {
         self.inner.accept()
     }
 

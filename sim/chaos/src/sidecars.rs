@@ -10,7 +10,7 @@ use std::{
 };
 
 use bruit_client::{Builder, nodes::Nodes};
-use bruit_env::{BoxFut, Conn, Env, Listener};
+use bruit_env::{BoxFut, Conn, Ends, Env, Listener};
 use bruit_sidecar::{Settings, Sidecar, buffer::Buffer};
 use tokio::sync::mpsc;
 
@@ -70,6 +70,7 @@ impl Doors {
             push: Vec::new(),
             body_max: usize::MAX >> 4,
             push_grace_period: bruit_node::Config::default().push_grace_period,
+            trust: None,
             takes_any_host: true,
         };
         let ((tcp, at_tcp), (http, at_http)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
@@ -91,8 +92,10 @@ impl Doors {
 }
 
 impl Listener for Door {
-    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
-        Box::pin(async { Ok((self.0.recv().await.ok_or(io::ErrorKind::NotConnected)?, self.local_addr()?)) })
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, Ends)>> {
+        Box::pin(async {
+            Ok((self.0.recv().await.ok_or(io::ErrorKind::NotConnected)?, Ends::on_loopback(0)))
+        })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bruit_chaos::pipe;
-use bruit_env::{BoxFut, Conn, Listener, Net};
+use bruit_env::{BoxFut, Conn, Ends, Listener, Net};
 use parking_lot::Mutex;
 use quinn::{
     AsyncUdpSocket, UdpPoller,
@@ -76,11 +76,11 @@ struct Port {
 }
 
 impl Listener for Port {
-    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, Ends)>> {
         Box::pin(async {
             let conn = self.arrivals.recv().await.ok_or(ErrorKind::AddrInUse)?;
             self.accepted = self.accepted.wrapping_add(1);
-            Ok((conn, SocketAddr::new(LOOPBACK, self.accepted)))
+            Ok((conn, Ends::on_loopback(self.accepted)))
         })
     }
 

@@ -127,6 +127,7 @@ impl Mesh {
     fn config(&self, name: &str) -> turmoil::Result<(Config, Options)> {
         let mut defaults = placed(name, Config::default());
         defaults.journal.segment_size = SEGMENT_SIZE;
+        defaults.auth.trust = None;
         // Settings are checked as those of a node without a secret, which listens on loopback.
         defaults.mesh = Config::default().mesh;
 

@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use bruit_gossip::Secret;
-use bruit_node::Config;
+use bruit_node::{Config, Trusted};
 
 use crate::machine::{GOSSIP_PORT, HTTP_PORT, MESH_PORT, TCP_PORT};
 
@@ -21,6 +21,11 @@ pub fn placed(name: &str, mut config: Config) -> Config {
     config.broadcast_addresses.clear();
     config.broadcast_tcp_port = None;
     config.broadcast_http_port = None;
+
+    // The simulation's other hosts are the test's own. With tokens, it is up to the test who needs none.
+    if !config.auth.is_enabled() {
+        config.auth.trust.get_or_insert(Trusted::ANY);
+    }
 
     let mesh = &mut config.mesh;
     mesh.gossip_address = Some(any(GOSSIP_PORT));

@@ -7,7 +7,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use bruit_env::{BoxFut, Conn, Listener};
+use bruit_env::{BoxFut, Conn, Ends, Listener};
 use bruit_machine::{
     dice::{Dice, digest},
     trace::Trace,
@@ -35,13 +35,14 @@ impl SimListener {
 }
 
 impl Listener for SimListener {
-    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, Ends)>> {
         Box::pin(async move {
             let (stream, peer) = self.listener.accept().await?;
             self.accepted += 1;
             self.trace.event(format_args!("net accept {peer}"));
             let dice = self.dice.fork(self.accepted);
-            Ok((conn(stream, peer, &dice, &self.trace, self.readable), peer))
+            let ends = Ends { peer, local: stream.local_addr()?.ip() };
+            Ok((conn(stream, peer, &dice, &self.trace, self.readable), ends))
         })
     }
 

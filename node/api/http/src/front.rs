@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
+use bruit_env::Ends;
 use bruit_parts::NodeParts;
 use bruit_queues::{Author, Queues};
 use bruit_watch::watch::callers::{Caller, over_tls};
@@ -20,7 +21,7 @@ use crate::{
     header_text::header_text,
     query::Query,
     reply::ApiError,
-    serve::{ClientAddress, has_tls, scheme},
+    serve::{has_tls, scheme},
 };
 
 /// Longest name that a request may give for its author.
@@ -42,11 +43,11 @@ pub struct Front {
 
 impl Front {
     pub fn new(queues: Arc<Queues>) -> Self {
-        let NodeParts { config, env, mesh, auth, .. } = queues.node();
+        let NodeParts { config, env, mesh, auth, gate, .. } = queues.node();
         Self {
             bodies: Bodies::new(&config.limits),
             expensive: Arc::new(Expensive::new(env.queries.clone(), config.limits.max_http_answers)),
-            guard: Guard::new(config, env, mesh, auth.as_ref()),
+            guard: Guard::new(config, env, mesh, auth.as_ref(), gate),
             queues,
         }
     }
@@ -55,7 +56,7 @@ impl Front {
         self.queues.node()
     }
 
-    /// `None` if the node asks for no tokens.
+    /// `None` if the node has no tokens.
     pub fn guard(&self) -> Option<&Guard> {
         self.guard.as_deref()
     }
@@ -80,7 +81,7 @@ impl Front {
         let target = request.uri.path_and_query().map_or("/", |target| target.as_str());
         Author {
             name: authors_name(request),
-            ip: request.extensions.get().map(|ClientAddress(from)| from.ip()),
+            ip: request.extensions.get::<Ends>().map(|ends| ends.peer.ip()),
             user_agent: header_text(&request.headers, USER_AGENT),
             url: format!("{}://{host}{target}", scheme(request)),
         }
@@ -99,7 +100,7 @@ pub fn caller(request: &Parts, via: &'static str, grant: Option<&Grant>) -> Call
     agent.truncate(agent.find(' ').unwrap_or(agent.len()));
     Caller {
         via: if has_tls(request) { over_tls(via) } else { via },
-        ip: request.extensions.get().map(|ClientAddress(from)| from.ip()),
+        ip: request.extensions.get::<Ends>().map(|ends| ends.peer.ip()),
         name: header(CLIENT_NAME),
         agent,
         identity: grant.map(|grant| grant.identity.clone()).unwrap_or_default(),

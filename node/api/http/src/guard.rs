@@ -1,14 +1,17 @@
-//! Authorisation of HTTP requests, if the API is guarded: a token in `Authorization: Bearer`, checked like the
+//! Authorisation of HTTP requests, if the node has tokens: a token in `Authorization: Bearer`, checked like the
 //! secret of AUTH.
 //!
 //! Each API says which [`Right`] each path requires. Browsers keep the token in a `cookie`.
 
-use std::{borrow::Cow, collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
-use bruit_access::auth::{self, Auth, Caller, Decision, HttpGuard, Optional, Undecided, Via};
+use bruit_access::{
+    auth::{self, Auth, Caller, Decision, HttpGuard, Undecided, Via},
+    gate::Gate,
+};
 use bruit_cluster::MeshHandle;
 use bruit_config::Config;
-use bruit_env::{BoxFut, Env};
+use bruit_env::{BoxFut, Ends, Env};
 use bruit_layers::Layered;
 use bruit_wire::auth::Grant;
 use http::{
@@ -22,12 +25,12 @@ use tokio::time::sleep;
 
 use super::{
     cookie::Cookies,
+    gate,
     header_text::header_text,
     own::Own,
     query::Query,
     reply::ApiError,
     rights::{Right, lacking, lacking_also},
-    serve::ClientAddress,
 };
 
 /// Most decisions of servers that are remembered. Each is a grant, and most are small.
@@ -40,6 +43,7 @@ pub const REVOKED: &str = "the token has lost its permission while the request w
 /// Admits or refuses requests.
 pub struct Guard {
     auth: Arc<Auth>,
+    gate: Arc<Gate>,
     /// Whether reading needs a token too.
     all: bool,
     pub cookies: Cookies,
@@ -48,19 +52,35 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Create the guard, if one is configured.
-    pub fn new(config: &Config, env: &Env, mesh: &MeshHandle, auth: Option<&Arc<Auth>>) -> Option<Arc<Self>> {
-        let wanted = config.auth.http;
-        let all = wanted == HttpGuard::All;
-        let auth = Arc::clone(auth.filter(|_| wanted != HttpGuard::Off)?);
+    /// Create the guard, if the node has tokens.
+    pub fn new(
+        config: &Config,
+        env: &Env,
+        mesh: &MeshHandle,
+        auth: Option<&Arc<Auth>>,
+        gate: &Arc<Gate>,
+    ) -> Option<Arc<Self>> {
+        let all = config.auth.http == HttpGuard::All;
+        let (auth, gate) = (Arc::clone(auth?), Arc::clone(gate));
         let mesh = mesh.clone();
         let cookies = Cookies::new(config, env, Box::new(move || mesh.secrets()));
-        Some(Arc::new(Self { auth, all, cookies, known: Mutex::default() }))
+        Some(Arc::new(Self { auth, gate, all, cookies, known: Mutex::default() }))
     }
 
-    /// Whether the guard refuses anybody. While tokens are optional, it only takes notes.
+    /// Whether the guard refuses anybody. Under `--trust any`, it only takes notes.
     pub fn is_enforced(&self) -> bool {
-        self.auth.optional() == Optional::Off
+        !self.gate.trusted().is_any()
+    }
+
+    /// Whether a request is served whatever it asks for. A valid token, with its `grant`, is held to its permissions also at a
+    /// trusted address, so that a program can be given less than its host.
+    pub fn waives_rights(&self, request: &Parts, grant: Option<&Grant>) -> bool {
+        !self.is_enforced() || (grant.is_none() && gate::admits(&self.gate, &request.extensions))
+    }
+
+    /// Note that a request without a valid token is refused for this reason, and add what to do.
+    pub fn refuse(&self, request: &Parts, why: &str) -> String {
+        format!("{}. {}", why.trim_end_matches('.'), self.gate.refuse(gate::client(&request.extensions)))
     }
 
     /// Check whether `request` may be answered, and return what its token allows, if it needs or shows one.
@@ -99,9 +119,13 @@ impl Guard {
             },
             Err(refusal) => (None, refusal),
         };
-        match self.tolerates(request, grant.as_deref(), refusal.hint.as_deref().unwrap_or_default()) {
-            true => Ok(grant),
-            false => Err(refusal),
+        let why = refusal.hint.as_deref().unwrap_or_default();
+        if self.tolerates(request, grant.as_deref(), why) {
+            Ok(grant)
+        } else if refusal.status == UNAUTHORIZED.status {
+            Err(UNAUTHORIZED.because(self.refuse(request, why)))
+        } else {
+            Err(refusal)
         }
     }
 
@@ -162,14 +186,13 @@ impl Guard {
         Some(self.knows(request, bearer(request)?).await)
     }
 
-    /// Whether a request that lacks a right is let in all the same, because tokens are optional. Its caller is then listed.
+    /// Whether a request that lacks a right is let in all the same, because of `--trust`. Its caller is then listed.
     pub fn tolerates(&self, request: &Parts, grant: Option<&Grant>, why: &str) -> bool {
-        if self.is_enforced() {
+        if !self.waives_rights(request, grant) {
             return false;
         }
-        let client = request.extensions.get::<ClientAddress>();
         drop(self.auth.tolerate(Caller {
-            ip: client.map_or(Ipv4Addr::UNSPECIFIED.into(), |ClientAddress(client)| client.ip()),
+            ip: gate::client(&request.extensions).ip,
             via: Via::Http,
             host: String::new(),
             user_agent: header_text(&request.headers, USER_AGENT),
@@ -237,7 +260,7 @@ fn key(asker: &auth::Asker, secret: &[u8]) -> Vec<u8> {
 
 /// What an authorisation server is told of a request's client.
 fn asker(request: &Parts) -> Option<auth::Asker> {
-    let ClientAddress(peer) = request.extensions.get()?;
+    let Ends { peer, .. } = request.extensions.get()?;
     let session = request.extensions.get::<Layered>().and_then(Layered::session);
     let tls = session.is_some();
     Some(auth::Asker {

@@ -2,6 +2,9 @@
 //!
 //! A browser adds `Origin` to every request that may change something; other clients send none. So a page may only change
 //! what is behind the address it came from, and that has to be an address of this node: a site may let its own name lead here.
+//!
+//! Such a site's page can also read, and a browser sends no `Origin` for that. Only `Host` has the site's name then. Programs may
+//! use any name, as they cannot be made to call on a stranger's behalf.
 
 use std::net::IpAddr;
 
@@ -9,10 +12,10 @@ use axum::{extract::Request, response::Response};
 use bruit_config::Config;
 use http::{
     HeaderMap, HeaderName, Method, StatusCode,
-    header::{HOST, ORIGIN},
+    header::{ACCEPT_LANGUAGE, HOST, ORIGIN, USER_AGENT},
 };
 
-use super::reply;
+use super::reply::{self, ApiError};
 
 /// The names under which this node's pages are opened.
 #[derive(Debug, Clone)]
@@ -52,15 +55,53 @@ impl Origins {
         Some(reply::message(StatusCode::FORBIDDEN, &why))
     }
 
+    /// The refusal for a browser that has reached this server under a name that is not its own; `None` for all others.
+    pub fn refusal_of_name(&self, headers: &HeaderMap) -> Option<ApiError> {
+        let host = is_of_browser(headers).then(|| header(headers, &HOST))??;
+        let name = without_port(&host);
+        if self.is_own_name(name) || is_among(name, &self.proxies) {
+            return None;
+        }
+        let why = format!(
+            "a page of {name} may not read anything here. If {name} leads to this server, start it with --ui-host {name}"
+        );
+        Some(ApiError::sentence(StatusCode::FORBIDDEN, why))
+    }
+
     fn is_own(&self, origin: &str, host: &str) -> bool {
         let Some((_, authority)) = origin.split_once("://") else { return false };
         let name = without_port(authority);
-        let is_among = |names: &[String]| names.iter().any(|known| known.eq_ignore_ascii_case(name));
-        let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        is_among(&self.proxies)
-            || (authority.eq_ignore_ascii_case(host)
-                && (is_address || name.eq_ignore_ascii_case("localhost") || is_among(&self.own)))
+        is_among(name, &self.proxies) || (authority.eq_ignore_ascii_case(host) && self.is_own_name(name))
     }
+
+    fn is_own_name(&self, name: &str) -> bool {
+        is_beyond_sites(name) || is_among(name, &self.own)
+    }
+}
+
+/// Whether no site can have a name: it is an address, or `localhost` or below that (RFC 6761).
+pub fn is_beyond_sites(name: &str) -> bool {
+    let top_level = name.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
+    top_level.eq_ignore_ascii_case("localhost") || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+}
+
+/// Whether a browser may have sent a request. Some let a page replace their user agent, but all name a language. So does the `fetch`
+/// of Node.js, which also sends `Sec-Fetch-Mode`: a page cannot add that, and a browser does so only where rebinding fails.
+pub fn is_of_browser(headers: &HeaderMap) -> bool {
+    headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+        || (headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode"))
+}
+
+/// Have a browser's request, whose name was checked here, pass as that of the `proxy` that hands it on under another name.
+pub fn pass_as(proxy: &'static str, headers: &mut HeaderMap) {
+    if is_of_browser(headers) {
+        headers.remove(ACCEPT_LANGUAGE);
+        headers.insert(USER_AGENT, http::HeaderValue::from_static(proxy));
+    }
+}
+
+fn is_among(name: &str, names: &[String]) -> bool {
+    names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
 /// A header as text. Invalid UTF-8 is replaced, so it matches no name.
@@ -79,6 +120,40 @@ fn without_port(authority: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_browser_needs_one_of_the_nodes_names_and_a_program_may_use_any() {
+        let origins = Origins { own: vec!["q1.shop".to_owned()], proxies: vec!["queues.shop".to_owned()] };
+        let is_refused = |host: &str, more: &[(&'static str, &str)]| {
+            let pairs = [&[("host", host)], more].concat();
+            let headers =
+                pairs.iter().map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()));
+            origins.refusal_of_name(&headers.collect()).is_some()
+        };
+        let browser = [("user-agent", "Mozilla/5.0")];
+        for host in [
+            "10.0.0.1:4151",
+            "[::1]:4151",
+            "[::1]",
+            "localhost",
+            "q.localhost:1",
+            "Q1.shop:4151",
+            "queues.shop",
+        ] {
+            assert!(!is_refused(host, &browser), "{host}");
+        }
+        for host in
+            ["evil.example:4151", "localhost.evil.example", "127.0.0.1.evil.example", "q1.shop.evil.example"]
+        {
+            assert!(is_refused(host, &browser), "{host}");
+            assert!(is_refused(host, &[("user-agent", "curl/8"), ("accept-language", "*")]));
+            assert!(!is_refused(host, &[("user-agent", "curl/8")]));
+            assert!(!is_refused(
+                host,
+                &[("user-agent", "node"), ("accept-language", "*"), ("sec-fetch-mode", "cors")]
+            ));
+        }
+    }
 
     #[test]
     fn a_page_may_change_only_the_node_from_which_it_came() {

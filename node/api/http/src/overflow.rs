@@ -19,7 +19,10 @@ use tokio::{
     time::timeout,
 };
 
-use crate::reply::{self, ApiError, TOO_MANY_CONNECTIONS};
+use crate::{
+    gate::is_probe,
+    reply::{self, ApiError, TOO_MANY_CONNECTIONS},
+};
 
 /// Most such connections of a listener.
 const VISITS_MAX: usize = 16;
@@ -29,8 +32,11 @@ const VISIT_MAX: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_millis(20);
 /// The same if it may have a right to a place.
 const SHARED_PATIENCE: Duration = Duration::from_millis(250);
-/// With the last, a client whose only seed is full learns where else to go.
-const PROBES: [&str; 5] = ["/ping", "/health/live", "/health/ready", "/health/startup", "/mesh/entrances"];
+
+/// Whether a path is answered beyond the limit. A client whose only seed is full has to learn where else to go.
+fn is_urgent(path: &str) -> bool {
+    is_probe(path) || path == "/mesh/entrances"
+}
 
 pub(crate) struct Overflow {
     visits: Arc<Semaphore>,
@@ -72,9 +78,7 @@ impl Visit {
 pub fn claim_place(request: &Parts, grant: Option<&Grant>) -> Result<(), ApiError> {
     match request.extensions.get::<Arc<Place>>() {
         Some(place)
-            if grant.is_some()
-                && !place.claim(&Holder::of(grant))
-                && !PROBES.contains(&request.uri.path()) =>
+            if grant.is_some() && !place.claim(&Holder::of(grant)) && !is_urgent(request.uri.path()) =>
         {
             Err(TOO_MANY_CONNECTIONS)
         }
@@ -90,7 +94,7 @@ pub(crate) fn answer(
     let place = request.extensions().get::<Arc<Place>>().cloned();
     let may_have_token = [AUTHORIZATION, COOKIE].iter().any(|name| request.headers().contains_key(name));
     let may_stay = place.as_ref().is_some_and(|place| may_have_token || place.is_held());
-    let served = (may_stay || PROBES.contains(&request.uri().path())).then(|| service(request));
+    let served = (may_stay || is_urgent(request.uri().path())).then(|| service(request));
     Box::pin(async move {
         let Some(served) = served else { return reply::turned_away(TOO_MANY_CONNECTIONS) };
         let mut answer = served.await;

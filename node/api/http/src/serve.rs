@@ -5,7 +5,7 @@ use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Durat
 use axum::{body::Body, extract::Request, response::Response};
 use bruit_access::places::{Holder, Place, Places};
 use bruit_env::{
-    BoxFut, Conn, Listener, Spawn,
+    BoxFut, Conn, Ends, Listener, Spawn,
     exit::{self, Exiting},
 };
 use bruit_layers::{Handshake, Layered, Stack, TlsAcceptor, wrap};
@@ -35,10 +35,6 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// The same when their connection has to give way to another token.
 const GIVING_WAY: Duration = Duration::from_secs(2);
-
-/// The address that a request came from. Handlers find it among the request's extensions.
-#[derive(Debug, Clone, Copy)]
-pub struct ClientAddress(pub SocketAddr);
 
 /// The scheme of the URL that a client has requested. A proxy that terminates TLS says so in a header, as for nsqadmin.
 pub fn scheme(request: &Parts) -> &'static str {
@@ -73,7 +69,7 @@ pub enum Prelude {
 /// The other end of a connection.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    pub address: SocketAddr,
+    pub ends: Ends,
     /// `None` unless tokens share the places.
     place: Option<Arc<Place>>,
 }
@@ -91,16 +87,10 @@ pub struct Server {
     pub is_shared: bool,
 }
 
-impl From<SocketAddr> for Peer {
-    fn from(address: SocketAddr) -> Self {
-        Self { address, place: None }
-    }
-}
-
 impl Peer {
-    /// Mark a request as this peer's.
+    /// Mark a request as this peer's. Handlers find the [`Ends`] among its extensions.
     pub fn mark(&self, request: &mut Extensions) {
-        request.insert(ClientAddress(self.address));
+        request.insert(self.ends);
         if let Some(place) = &self.place {
             request.insert(Arc::clone(place));
         }
@@ -124,7 +114,7 @@ pub fn serve_with(
         Prelude::None => {}
         Prelude::Tls(acceptor) => server.tls = Some(acceptor),
         Prelude::Shortcut(take) => {
-            server.shortcut = Some(Box::new(move |conn, peer, exit| take(conn, peer.address, exit)))
+            server.shortcut = Some(Box::new(move |conn, peer, exit| take(conn, peer.ends.peer, exit)))
         }
     }
     server.serve(listener, background, shutdown)
@@ -167,7 +157,7 @@ impl Server {
                 () = shutdown.told() => break,
                 accepted = listener.accept() => accepted,
             };
-            let (conn, address) = match accepted {
+            let (conn, ends) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "accepting an HTTP connection failed");
@@ -183,7 +173,7 @@ impl Server {
                 (Arc::clone(&for_visits), Some(visit))
             };
 
-            let peer = Peer { address, place: self.is_shared.then(|| Arc::clone(&place)) };
+            let peer = Peer { ends, place: self.is_shared.then(|| Arc::clone(&place)) };
             let shutdown = shutdown.clone();
             let open = open.clone();
             background.spawn(Box::pin(async move {
@@ -251,7 +241,7 @@ impl Server {
         Box::pin(converse((conn, unread), layered.clone(), &peer, Arc::clone(&self.service), exit)).await;
         if let (Some(acceptor), Some(Handshake::Failed(why))) = (&self.tls, layered.map(|it| it.handshake()))
         {
-            acceptor.failed(peer.address, &why);
+            acceptor.failed(peer.ends.peer, &why);
         }
     }
 }
@@ -299,7 +289,7 @@ async fn converse(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(peer = %peer.address, %error, "an HTTP connection ended badly");
+        tracing::debug!(peer = %peer.ends.peer, %error, "an HTTP connection ended badly");
     }
 }
 
@@ -325,10 +315,10 @@ mod tests {
     struct FakeListener(mpsc::UnboundedReceiver<io::Result<Conn>>);
 
     impl Listener for FakeListener {
-        fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
+        fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, Ends)>> {
             Box::pin(async {
                 let conn = self.0.recv().await.unwrap_or_else(|| Err(io::ErrorKind::NotConnected.into()))?;
-                Ok((conn, SocketAddr::from(([127, 0, 0, 1], 9))))
+                Ok((conn, Ends::on_loopback(9)))
             })
         }
 

@@ -30,6 +30,7 @@ use bruit_relay::{Relays, Subscription};
 use bruit_wire::{
     nsq::{self, ClientError, Decoder, FrameType, Need},
     trunk,
+    trust::ClientAddress,
 };
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::{
@@ -146,10 +147,10 @@ pub(super) async fn run(
     place: Arc<Place>,
     facts: Arc<ServerFacts>,
     seed: u64,
-    conn: Conn,
+    (conn, address): (Conn, ClientAddress),
 ) -> Option<Conn> {
-    let session = Session::new(Arc::clone(&facts));
-    let authorization = Authorization::new(facts.auth.clone());
+    let authorization = Authorization::new(&facts, address);
+    let session = Session::new(Arc::clone(&facts), authorization.is_trusted());
     client.msg_timeout.store(clamp(session.msg_timeout), Ordering::Relaxed);
     client.locate(&facts.location, "", "", false);
     let deadlines = Deadlines::new(Instant::now(), session.heartbeat.unwrap_or_default(), &facts.limits);
@@ -205,6 +206,9 @@ impl Connection {
                 return Poll::Ready(Ok(End::Linger));
             }
             self.ending = true;
+        }
+        if self.facts.gate.is_closed() && self.opened && !self.ending {
+            self.refuse_stranger();
         }
         let mut reads = 0;
         loop {

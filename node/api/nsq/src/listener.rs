@@ -1,13 +1,13 @@
 //! Accepts connections and starts their tasks.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bruit_access::{
-    auth::Optional,
+    gate::client_of,
     places::{Holder, Place, Places},
 };
 use bruit_broker::Client;
-use bruit_env::{Conn, Env, Listener, LogThrottle, exit::Exiting};
+use bruit_env::{Conn, Ends, Env, Listener, LogThrottle, exit::Exiting};
 use bruit_queues::PublishRouter;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -51,10 +51,11 @@ pub async fn serve_routed(
 ) {
     // One for each open socket. Another node returns its place after the handshake.
     let places = Places::new(facts.limits.max_connections);
-    let is_shared = facts.auth.as_ref().is_some_and(|auth| auth.optional() != Optional::All);
+    let is_shared = facts.auth.is_some() && !facts.gate.trusted().is_any();
     let candidates = Arc::new(Semaphore::new(CANDIDATES_MAX));
     let refusals = LogThrottle::default();
-    let start = |conn: Conn, peer: SocketAddr, place: Arc<Place>, turn: Option<OwnedSemaphorePermit>| {
+    let start = |conn: Conn, ends: Ends, place: Arc<Place>, turn: Option<OwnedSemaphorePermit>| {
+        let peer = ends.peer;
         let client = parts.broker.connect(peer.to_string(), peer.ip().to_string(), env.wall.now());
         let mut seed = [0; 8];
         env.entropy.fill(&mut seed);
@@ -65,7 +66,7 @@ pub async fn serve_routed(
             let trunk = tokio::select! {
                 biased;
                 () = async { Box::pin(close_without(&place, turn, &client)).await }, if is_shared => None,
-                trunk = connection::run(parts, router, Arc::clone(&client), Arc::clone(&place), facts, seed, conn) => trunk,
+                trunk = connection::run(parts, router, Arc::clone(&client), Arc::clone(&place), facts, seed, (conn, client_of(ends))) => trunk,
             };
             // Without a place, nothing would limit such handshakes. A node that is refused uses QUIC.
             if let Some(conn) = trunk.filter(|_| place.is_held())
@@ -83,10 +84,10 @@ pub async fn serve_routed(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((conn, peer)) => {
+            Ok((conn, ends @ Ends { peer, .. })) => {
                 let place = Arc::new(places.enter(&Holder::default()));
                 if place.is_held() {
-                    start(conn, peer, place, None);
+                    start(conn, ends, place, None);
                     continue;
                 }
                 if let Some(count) = refusals.due() {
@@ -98,7 +99,7 @@ pub async fn serve_routed(
                 if is_shared
                     && let Ok(Ok(turn)) = timeout(TURN_TIMEOUT, Arc::clone(&candidates).acquire_owned()).await
                 {
-                    start(conn, peer, place, Some(turn));
+                    start(conn, ends, place, Some(turn));
                 }
             }
             Err(error) if connection::is_shortage(&error) => {

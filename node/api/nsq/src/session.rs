@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_access::auth::{Auth, Optional};
+use bruit_access::{auth::Auth, gate::Gate};
 use bruit_broker::{Limits, Location, millis};
 use bruit_cluster::MeshHandle;
 use bruit_layers::TlsAcceptor;
@@ -26,8 +26,10 @@ pub struct ServerFacts {
     pub threads: Option<Arc<dyn bruit_env::Spawn>>,
     /// Whether clients must use TLS.
     pub tls_required: bool,
-    /// Decides what clients may do; `None` lets everybody do everything.
+    /// Decides what tokens allow, if there are any.
     pub auth: Option<Arc<Auth>>,
+    /// Decides who is served without one.
+    pub gate: Arc<Gate>,
     /// The node's mesh; `None` is a mesh without members.
     pub mesh: Option<MeshHandle>,
 }
@@ -37,18 +39,9 @@ impl ServerFacts {
     fn is_member(&self, id: &str) -> bool {
         self.mesh.as_ref().zip(id.parse().ok()).is_some_and(|(mesh, id)| mesh.knows_node(id))
     }
-
-    /// Whether clients without a token are let in although there are tokens.
-    fn is_auth_optional(&self) -> bool {
-        self.auth.as_ref().is_some_and(|auth| auth.optional() == Optional::All)
-    }
-
-    fn requires_auth(&self) -> bool {
-        self.auth.is_some() && !self.is_auth_optional()
-    }
 }
 
-/// Whether to ask a client for its token while tokens are optional. Most libraries show one only when asked, and go-nsq
+/// Whether to ask a client for a token that it does not need. Most libraries show one only when asked, and go-nsq
 /// gives up if it is asked and has none. So only those are asked that go on without one, or say that they have one.
 fn may_be_asked(user_agent: &str) -> bool {
     ["pynsq/", "gnsq/"].iter().any(|library| user_agent.starts_with(library)) || user_agent.ends_with("+auth")
@@ -57,7 +50,7 @@ fn may_be_asked(user_agent: &str) -> bool {
 /// The deflate level for a client that names none.
 const DEFLATE_LEVEL: u32 = 6;
 
-/// Largest body from a client that still has to AUTH, bytes. Strangers must not take the room that large publishes
+/// Largest body from a client that is not known yet, bytes. Strangers must not take the room that large publishes
 /// need.
 pub(super) const STRANGER_BODY_MAX: usize = 64 * 1024;
 
@@ -65,6 +58,8 @@ pub(super) const STRANGER_BODY_MAX: usize = 64 * 1024;
 #[doc(hidden)]
 pub struct Session {
     facts: Arc<ServerFacts>,
+    /// Whether the client's address needs no token.
+    is_trusted: bool,
     /// What the decoder accepts at the moment.
     pub rules: Rules,
     /// Time between two heartbeats; `None` if the client wants none.
@@ -111,9 +106,9 @@ pub struct Identified {
 }
 
 impl Session {
-    pub fn new(facts: Arc<ServerFacts>) -> Self {
+    pub fn new(facts: Arc<ServerFacts>, is_trusted: bool) -> Self {
         let limits = &facts.limits;
-        let stranger = if facts.requires_auth() { STRANGER_BODY_MAX } else { usize::MAX };
+        let stranger = if is_trusted { usize::MAX } else { STRANGER_BODY_MAX };
         let rules = Rules {
             phase: if facts.tls_required { Phase::Insecure } else { Phase::Init },
             heartbeats: true,
@@ -126,6 +121,7 @@ impl Session {
         let (heartbeat, msg_timeout) = (Some(limits.client_timeout / 2), limits.msg_timeout);
         Self {
             facts,
+            is_trusted,
             rules,
             heartbeat,
             msg_timeout,
@@ -263,7 +259,7 @@ impl Session {
     /// Build the answer. The output buffer is echoed as requested: a node flushes when it is idle, so no value
     /// causes a delay.
     fn reply(&self, identify: &Identify, granted: Granted) -> Vec<u8> {
-        let (limits, auth_optional) = (&self.facts.limits, self.facts.is_auth_optional());
+        let (limits, has_tokens) = (&self.facts.limits, self.facts.auth.is_some());
         let reply = IdentifyReply {
             max_rdy_count: limits.max_rdy_count,
             version: self.facts.version,
@@ -275,9 +271,8 @@ impl Session {
             max_deflate_level: limits.max_deflate_level,
             snappy: granted.compression == Some(Compression::Snappy),
             sample_rate: identify.sample_rate,
-            auth_required: self.facts.requires_auth()
-                || (auth_optional && may_be_asked(&identify.user_agent)),
-            auth_optional,
+            auth_required: has_tokens && (!self.is_trusted || may_be_asked(&identify.user_agent)),
+            auth_optional: has_tokens && self.is_trusted,
             headers: self.has_headers,
             output_buffer_size: identify.output_buffer_size,
             output_buffer_timeout: identify.output_buffer_timeout.map_or(0, millis),
@@ -293,16 +288,20 @@ mod tests {
     use super::*;
 
     fn session() -> Session {
-        Session::new(Arc::new(ServerFacts {
-            threads: None,
-            limits: Limits::default(),
-            version: "1.3.0",
-            location: Location::default(),
-            acceptor: None,
-            tls_required: false,
-            auth: None,
-            mesh: None,
-        }))
+        Session::new(
+            Arc::new(ServerFacts {
+                threads: None,
+                limits: Limits::default(),
+                version: "1.3.0",
+                location: Location::default(),
+                acceptor: None,
+                tls_required: false,
+                auth: None,
+                gate: Arc::new(Gate::new("this node", None, bruit_access::gate::Credentials::None)),
+                mesh: None,
+            }),
+            true,
+        )
     }
 
     #[test]

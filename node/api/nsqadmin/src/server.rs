@@ -6,14 +6,17 @@ use axum::{
     extract::Request,
     response::{IntoResponse, Response},
 };
+use bruit_access::gate::{Credentials, Gate};
 use bruit_config::Limits;
 use bruit_env::{Env, exit::Exiting};
 use bruit_http::{
     body::Bodies,
-    origin::Origins,
+    gate,
+    origin::{self, Origins},
     reply,
     serve::{Prelude, Service, serve_with},
 };
+use bruit_wire::trust::Trusted;
 use bytes::Bytes;
 use http::{
     HeaderName, StatusCode,
@@ -41,6 +44,8 @@ pub struct Nsqadmin {
     pub base_path: String,
     /// Names under which browsers reach it.
     pub hosts: Vec<String>,
+    /// The other hosts that it serves. It cannot check a token, and the nodes take its requests for those of its own host.
+    pub trust: Option<Trusted>,
     /// Users who may change things. If empty, everybody may.
     pub admins: Vec<String>,
     /// The header in which an authenticating proxy names the user.
@@ -50,6 +55,7 @@ pub struct Nsqadmin {
 struct Server {
     settings: Nsqadmin,
     env: Env,
+    gate: Gate,
     origins: Origins,
     bodies: Bodies,
     proxy: Proxy,
@@ -69,7 +75,9 @@ pub async fn serve(
     let listener = env.net.listen(address).await?;
     ready(listener.local_addr()?);
     let (origins, bodies) = (Origins::of(settings.hosts.clone()), Bodies::new(&Limits::default()));
-    let server = Arc::new(Server { settings, env: env.clone(), origins, bodies, proxy: Proxy::default() });
+    let gate = Gate::new("this nsqadmin", settings.trust.clone(), Credentials::None);
+    let server =
+        Arc::new(Server { settings, env: env.clone(), gate, origins, bodies, proxy: Proxy::default() });
     let service: Service = Arc::new(move |request| {
         let server = Arc::clone(&server);
         Box::pin(async move { server.answer(request).await })
@@ -85,7 +93,16 @@ impl Server {
         if let Some(refusal) = self.origins.refusal(&request) {
             return refusal;
         }
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        if !head.uri.path().strip_prefix(&self.settings.base_path).is_some_and(gate::is_probe)
+            && let Some(refusal) = gate::check(&self.gate, &head.extensions)
+                .err()
+                .or_else(|| self.origins.refusal_of_name(&head.headers))
+        {
+            return refusal.into_response();
+        }
+        origin::pass_as("nsqadmin", &mut head.headers);
+
         let path = match head.uri.path().strip_prefix(&self.settings.base_path) {
             Some("") => "/",
             Some(path) if path.starts_with('/') => path,

@@ -3,7 +3,6 @@
 //! A request is read whole, since it may have to be sent to a second node.
 
 use std::{
-    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -16,11 +15,14 @@ use axum::{
     extract::Request,
     response::{IntoResponse, Response},
 };
+use bruit_access::gate::Gate;
 use bruit_client::{nodes::Nodes, response};
 use bruit_config::{BRUIT_VERSION, Limits, NSQ_VERSION};
 use bruit_env::BoxFut;
 use bruit_http::{
     body::{Bodies, Received},
+    gate,
+    origin::{is_beyond_sites, is_of_browser},
     refusal::TypedError,
     reply::{self, Answer, ApiError},
     sidecar,
@@ -76,6 +78,7 @@ const URL_WAIT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Front {
     nodes: Nodes,
+    gate: Arc<Gate>,
     presence: Arc<Presence>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) buffer: Option<Arc<Buffer>>,
@@ -96,6 +99,7 @@ impl Front {
     pub(crate) fn new(
         settings: &Settings,
         nodes: &Nodes,
+        gate: Arc<Gate>,
         presence: Arc<Presence>,
         metrics: Arc<Metrics>,
         ports: [u16; 2],
@@ -105,6 +109,7 @@ impl Front {
             Limits { max_http_bodies: BODIES_MAX, max_body_size: settings.body_max, ..Limits::default() };
         Self {
             nodes: nodes.clone(),
+            gate,
             presence,
             metrics,
             buffer,
@@ -122,7 +127,9 @@ impl Front {
     /// Answer on the port for monitoring, which lends the token to nobody.
     pub(crate) fn answer_monitor(&self, request: &Request) -> BoxFut<'static, Response> {
         let response = match request.uri().path() {
-            "/metrics" => self.metrics_page(),
+            "/metrics" => {
+                gate::check(&self.gate, request.extensions()).map(|()| self.metrics_page()).into_response()
+            }
             path => self.probe(path).unwrap_or_else(reply::not_found),
         };
         Box::pin(std::future::ready(response))
@@ -156,6 +163,18 @@ impl Front {
     async fn route(&self, request: Request) -> Answer {
         let (request, body) = request.into_parts();
         let (method, path) = (&request.method, request.uri.path());
+        // A hook that waits for an empty buffer comes from the kubelet, like a probe.
+        if !gate::is_probe(path)
+            && path != "/health/empty"
+            && let Err(refusal) = gate::check(&self.gate, &request.extensions)
+        {
+            let is_json = request.headers.contains_key("x-amz-target");
+            return if is_for_sqs(&request) {
+                Ok(sqs::refusal(&refusal.into(), is_json))
+            } else {
+                Err(refusal)
+            };
+        }
         if let Some(refusal) = self.buffer.as_ref().and_then(|_| Buffer::refuse_stray(&request)) {
             return Ok(refusal);
         }
@@ -202,7 +221,9 @@ impl Front {
     fn refuse_pages(&self, request: &Parts) -> Result<(), ApiError> {
         let why = if request.headers.contains_key(ORIGIN) || request.headers.contains_key("sec-fetch-site") {
             "a sidecar takes no requests from web pages"
-        } else if !self.settings.takes_any_host && !host_of(request).is_none_or(is_local) {
+        } else if (!self.settings.takes_any_host || is_of_browser(&request.headers))
+            && !host_of(request).is_none_or(is_beyond_sites)
+        {
             // A site may let its own name lead to loopback.
             "write 127.0.0.1 or localhost as the sidecar's host"
         } else {
@@ -392,12 +413,6 @@ fn host_of(request: &Parts) -> Option<&str> {
             .map_or(authority, |(host, _)| host)
             .trim_matches(['[', ']']),
     )
-}
-
-fn is_local(host: &str) -> bool {
-    // All names below `localhost` are loopback too (RFC 6761), so no site can have one.
-    let top_level = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
-    top_level.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
 }
 
 impl AsRef<[u8]> for Sent {

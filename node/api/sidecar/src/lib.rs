@@ -18,6 +18,7 @@ mod sqs;
 
 use std::{sync::Arc, time::Duration};
 
+use bruit_access::gate::{Credentials, Gate};
 use bruit_client::nodes::Nodes;
 use bruit_config::{PushDeclaration, PushTarget};
 use bruit_env::{
@@ -27,6 +28,7 @@ use bruit_env::{
 pub use bruit_http::listen::{Address, ListenError, listen};
 use bruit_http::serve::{Prelude, serve_with};
 use bruit_push::{Declarations, Pushes, Setup};
+use bruit_wire::trust::Trusted;
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout},
@@ -57,7 +59,9 @@ pub struct Settings {
     pub push_grace_period: Duration,
     /// Largest body of a request, in bytes.
     pub body_max: usize,
-    /// Whether a request may name any `Host`. Beyond loopback it is reached by names that it cannot know.
+    /// The other hosts that may use its token.
+    pub trust: Option<Trusted>,
+    /// Whether a program may name any `Host`. Beyond loopback it is reached by names that it cannot know.
     pub takes_any_host: bool,
 }
 
@@ -119,8 +123,17 @@ impl Sidecar {
         let metrics = Arc::new(Metrics::new(Arc::clone(&pushes)));
 
         let ports = [&tcp, &http].map(|listener| listener.local_addr().map_or(0, |address| address.port()));
-        let front =
-            Arc::new(http::Front::new(settings, nodes, presence, Arc::clone(&metrics), ports, buffer));
+        let gate = Arc::new(Gate::new("this sidecar", settings.trust.clone(), Credentials::None));
+        let front = http::Front::new(
+            settings,
+            nodes,
+            Arc::clone(&gate),
+            presence,
+            Arc::clone(&metrics),
+            ports,
+            buffer,
+        );
+        let front = Arc::new(front);
         let serving = Arc::clone(&front);
         let service = Arc::new(move |request| Arc::clone(&serving).answer(request));
         let served =
@@ -128,7 +141,7 @@ impl Sidecar {
         env.spawn_until(
             &exiting,
             nsq::serve(
-                tcp,
+                (tcp, gate),
                 env.clone(),
                 nodes.clone(),
                 settings.name.clone(),
@@ -142,7 +155,7 @@ impl Sidecar {
         Self { pushes, served, front, reporter, exit, exiting }
     }
 
-    /// Serve `/metrics` and the probes on a further listener, and nothing else. Other hosts may reach that one.
+    /// Serve `/metrics` and the probes on a further listener, and nothing else.
     pub fn serve_metrics(&self, env: &Env, listener: Box<dyn Listener>) {
         let front = Arc::clone(&self.front);
         let service = Arc::new(move |request| front.answer_monitor(&request));

@@ -10,6 +10,7 @@ mod buffered;
 
 use std::{io, sync::Arc, time::Duration};
 
+use bruit_access::gate::{Gate, client_of};
 use bruit_client::{
     ErrorKind,
     connection::Introduction,
@@ -32,6 +33,8 @@ use crate::{CONNECTIONS_MAX, buffer::Buffer, framing::Framing, metrics::Metrics}
 const IDENTIFY_MAX: usize = 64 << 10;
 /// How long an application may take for its first command. By then a node would have sent it a heartbeat.
 const FIRST_COMMAND: Duration = Duration::from_secs(30);
+/// How long a stranger may take to read its refusal.
+const REFUSING: Duration = Duration::from_secs(1);
 /// Most bytes on their way in each direction of a connection.
 const CHUNK: usize = 32 << 10;
 /// Nothing on loopback needs these, and the node must not grant them: the sidecar could not tell.
@@ -84,7 +87,7 @@ impl Port {
 }
 
 pub(crate) async fn serve(
-    mut listener: Box<dyn Listener>,
+    (mut listener, gate): (Box<dyn Listener>, Arc<Gate>),
     env: Env,
     nodes: Nodes,
     name: String,
@@ -95,12 +98,15 @@ pub(crate) async fn serve(
     let port = Arc::new(Port { env, nodes, name, exit, terms: buffered::KnownTerms::default() });
     let failures = LogThrottle::default();
     loop {
-        let accepted = listener.accept().await.map_err(|error| error.to_string()).and_then(|(conn, _)| {
+        let accepted = listener.accept().await.map_err(|error| error.to_string()).and_then(|(conn, ends)| {
             let place = Arc::clone(&metrics.nsq_places).try_acquire_owned();
-            Ok((conn, place.map_err(|_| format!("there are {CONNECTIONS_MAX} already"))?))
+            Ok((conn, client_of(ends), place.map_err(|_| format!("there are {CONNECTIONS_MAX} already"))?))
         });
         match accepted {
-            Ok((conn, place)) => {
+            Ok((conn, client, place)) if !gate.admits(client, false) => {
+                port.spawn(Arc::new(place), turn_away(conn, gate.refuse(client)));
+            }
+            Ok((conn, _, place)) => {
                 let (shared, place) = (Arc::clone(&port), Arc::new(place));
                 match buffer.clone() {
                     Some(buffer) => {
@@ -119,6 +125,16 @@ pub(crate) async fn serve(
             }
         }
     }
+}
+
+/// Refuse a stranger. What it sends is read for a moment, since closing at once could reset the connection before it has the error.
+async fn turn_away(mut stranger: Conn, sentence: String) -> io::Result<()> {
+    let refuse = async {
+        say(&mut stranger, FrameType::Error, &format!("E_UNAUTHORIZED {sentence}")).await?;
+        stranger.writer.shutdown().await?;
+        tokio::io::copy(&mut stranger.reader, &mut tokio::io::sink()).await.map(drop)
+    };
+    timeout(REFUSING, refuse).await?
 }
 
 async fn pass_on(mut application: Conn, nodes: &Nodes, name: &str) -> io::Result<()> {

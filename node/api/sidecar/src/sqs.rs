@@ -2,13 +2,15 @@
 
 use axum::response::{IntoResponse, Response};
 use bruit_http::{refusal::TypedError, reply::with_refusal};
+use http::StatusCode;
 use serde_json::json;
 
 /// A request that is not in JSON is in the query protocol, which is answered in XML.
 pub(crate) fn refusal(TypedError { error, refusal }: &TypedError, is_json: bool) -> Response {
-    let (code, fault) = match error.status.is_server_error() {
-        true => ("ServiceUnavailable", "Receiver"),
-        false => ("InvalidParameterValue", "Sender"),
+    let (code, fault) = match error.status {
+        status if status.is_server_error() => ("ServiceUnavailable", "Receiver"),
+        StatusCode::FORBIDDEN => ("AccessDenied", "Sender"),
+        _ => ("InvalidParameterValue", "Sender"),
     };
     let (content_type, body) = if is_json {
         let body = json!({ "__type": format!("com.amazonaws.sqs#{code}"), "message": error.why() });

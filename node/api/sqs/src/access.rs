@@ -1,4 +1,4 @@
-//! Who has sent a request, and what they may do. Without `--http-auth`, everybody may do everything.
+//! Who has sent a request, and what they may do. Without tokens, whoever gets here may do everything.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ pub(crate) enum Claim {
 }
 
 impl Claim {
-    /// `None` if the node asks for no tokens.
+    /// `None` if the node has no tokens.
     pub(crate) async fn of(api: &Api, request: &Parts) -> Option<Result<Self>> {
         let guard = api.front.guard()?;
         if let Some(grant) = guard.grant_of_bearer(request).await {

@@ -91,16 +91,24 @@ impl Call {
     }
 
     pub(crate) fn require(&self, right: Right<'_>) -> Result<()> {
-        let (Some(guard), Err(refusal)) = (self.api.front.guard(), self.check(right)) else {
+        let (Some(guard), Err(mut refusal)) = (self.api.front.guard(), self.check(right)) else {
             return Ok(());
         };
         let grant = self.known().map(|identity| &*identity.grant);
-        if guard.tolerates(&self.request, grant, &refusal.message) { Ok(()) } else { Err(refusal) }
+        if guard.tolerates(&self.request, grant, &refusal.message) {
+            return Ok(());
+        }
+        if grant.is_none() {
+            refusal.message = guard.refuse(&self.request, &refusal.message);
+        }
+        Err(refusal)
     }
 
     /// Whether the client has a right. One that lacks it is not noted.
     pub(crate) fn may(&self, right: Right<'_>) -> bool {
-        self.check(right).is_ok() || self.api.front.guard().is_some_and(|guard| !guard.is_enforced())
+        let grant = self.known().map(|identity| &*identity.grant);
+        self.check(right).is_ok()
+            || self.api.front.guard().is_some_and(|guard| guard.waives_rights(&self.request, grant))
     }
 
     fn check(&self, right: Right<'_>) -> Result<()> {

@@ -13,14 +13,14 @@ use bruit_homes::Oldest;
 use bruit_http::{
     body::Received,
     extension::{Extension, is_from_peer},
-    reply,
+    reply::{self, ApiError},
     serve::claim_place,
 };
 use http::{HeaderMap, HeaderName, Method, StatusCode, header::AUTHORIZATION, request::Parts};
 use tokio::sync::oneshot;
 
 use crate::{
-    access::{Claim, Identity},
+    access::{Claim, Identity, Right},
     api::Api,
     attributes,
     call::{Answer, Call, Writer},
@@ -75,8 +75,12 @@ const ACTIONS: [(&str, Handler); 23] = [
     ("UntagQueue", |call| to_the_end(call, tags::remove)),
     ("StartMessageMoveTask", |call| to_the_end(call, move_tasks::start)),
     ("CancelMessageMoveTask", |call| to_the_end(call, move_tasks::cancel)),
-    ("AddPermission", |_| Box::pin(async { Err(no_permissions("AddPermission")) })),
-    ("RemovePermission", |_| Box::pin(async { Err(no_permissions("RemovePermission")) })),
+    ("AddPermission", |call| {
+        Box::pin(async move { call.require(Right::Token).and(Err(no_permissions("AddPermission"))) })
+    }),
+    ("RemovePermission", |call| {
+        Box::pin(async move { call.require(Right::Token).and(Err(no_permissions("RemovePermission"))) })
+    }),
 ];
 
 /// Run an action even if its client hangs up, which must not leave a change half done.
@@ -121,9 +125,7 @@ impl Extension for Api {
         if is_from_peer(&request) {
             return Box::pin(answer_peer(self, request));
         }
-        let protocol =
-            if json_action(request.headers()).is_some() { Protocol::Json } else { Protocol::Query };
-        let writer = Writer { protocol, action: "", request_id: self.next_request_id() };
+        let writer = writer_for(&self, &request);
         // In a box of its own, which is freed before a receive begins to wait.
         let begun = Box::pin(begin(self, request, writer));
         Box::pin(async move {
@@ -135,6 +137,16 @@ impl Extension for Api {
             answer.unwrap_or_else(|error| writer.error(&error))
         })
     }
+
+    fn refuse(&self, request: &Request, refusal: ApiError) -> Response {
+        writer_for(self, request).error(&refusal.into())
+    }
+}
+
+/// What writes the answer to a request, as long as its action is not known.
+fn writer_for(api: &Api, request: &Request) -> Writer {
+    let protocol = if json_action(request.headers()).is_some() { Protocol::Json } else { Protocol::Query };
+    Writer { protocol, action: "", request_id: api.next_request_id() }
 }
 
 pub(crate) fn json_action(headers: &HeaderMap) -> Option<&str> {
@@ -188,9 +200,9 @@ async fn begin(api: Arc<Api>, request: Request, writer: Writer) -> Result<Option
 /// Read the body, and tell who has sent it if the node asks for tokens.
 async fn read_body(api: &Api, request: &Parts, body: Body) -> Result<(Received, Option<Result<Identity>>)> {
     let claim = Claim::of(api, request).await;
-    let is_enforced = api.front.guard().is_some_and(|guard| guard.is_enforced());
+    let needs_token = api.front.guard().is_some_and(|guard| !guard.waives_rights(request, None));
     let body = match &claim {
-        Some(Err(refusal)) if is_enforced => {
+        Some(Err(refusal)) if needs_token => {
             api.front.body(request, body, STRANGERS_MAX).await.map_err(|_| refusal.clone())?
         }
         _ => api.front.body(request, body, REQUEST_MAX).await?,

@@ -182,11 +182,11 @@ fn unsupported<'a, T>() -> BoxFut<'a, io::Result<T>> {
 
 /// A bound stream socket that hands out connections.
 pub trait Listener: Send + Sync + 'static {
-    /// Wait for the next connection, and return it with its peer's address.
+    /// Wait for the next connection, and return it with its addresses.
     ///
     /// # Errors
     /// Errors of the operating system. Running out of descriptors is transient, so the caller retries.
-    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>>;
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, Ends)>>;
 
     /// The address actually bound.
     ///
@@ -197,6 +197,24 @@ pub trait Listener: Send + Sync + 'static {
     /// Say that the connections accepted from now on may be passed between runtimes. Any connection survives that, but these then
     /// no longer wake the runtime that has accepted them.
     fn expect_moves(&mut self) {}
+}
+
+/// The addresses of an accepted connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ends {
+    /// Where it comes from.
+    pub peer: SocketAddr,
+    /// The address that it was made to.
+    pub local: IpAddr,
+}
+
+impl Ends {
+    /// Those of a connection that never leaves its host, as over a Unix socket. `port` tells it from others.
+    #[must_use]
+    pub fn on_loopback(port: u16) -> Self {
+        let local = std::net::Ipv4Addr::LOCALHOST.into();
+        Self { peer: SocketAddr::new(local, port), local }
+    }
 }
 
 /// One connection, as two halves polled by the same task.

@@ -1,5 +1,6 @@
 //! The settings of a node. Values here are already checked; `bruit_settings` reads flags, environment and file.
 
+mod access;
 mod options;
 mod push_declaration;
 mod seed_source;

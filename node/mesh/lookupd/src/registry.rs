@@ -4,6 +4,8 @@
 //! The producer goes when the connection ends, and names stay, as with nsqlookupd. An nsqd that is silent for too
 //! long is disconnected, where nsqlookupd only hides it: it registers again with its next PING.
 //!
+//! The protocol has no token, so only the addresses that the [`Gate`] admits may register.
+//!
 //! **Bounded:** connections, names per connection and in total, bytes of a command, time without a complete
 //! command.
 
@@ -17,9 +19,10 @@ use std::{
     time::Duration,
 };
 
+use bruit_access::gate::{Gate, client_of};
 use bruit_cluster::{MeshHandle, Vantage};
 use bruit_config::{Config, NSQ_VERSION};
-use bruit_env::{Conn, Env, Listener, exit::Exiting};
+use bruit_env::{Conn, Ends, Env, Listener, exit::Exiting};
 use bruit_gossip::{About, Name, NodeId, REGISTRANTS_MAX};
 use bruit_wire::registration::{
     self, BAD_PROTOCOL, Command, Decoded, Description, LookupDescription, MAGIC_V1, OK, Refusal,
@@ -33,6 +36,9 @@ use tokio::{
 
 /// Maximum number of connections. More may connect than may register, so that the surplus ones are told why.
 const CONNECTIONS_MAX: usize = 2 * REGISTRANTS_MAX;
+/// Most connections from addresses that are not trusted, and how long each may take to read its refusal.
+const STRANGERS_MAX: usize = 16;
+const REFUSING: Duration = Duration::from_secs(1);
 /// Maximum number of names per producer, and in total. Every node of the mesh is told each name.
 const NAMES_MAX: usize = 20_000;
 const ALL_NAMES_MAX: usize = 200_000;
@@ -48,6 +54,7 @@ const READ_SIZE: usize = 16 * 1024;
 /// What the connections share.
 pub struct Registry {
     mesh: MeshHandle,
+    gate: Arc<Gate>,
     env: Env,
     description: LookupDescription,
     addresses: Vec<String>,
@@ -62,6 +69,7 @@ impl Registry {
         config: &Config,
         env: &Env,
         mesh: &MeshHandle,
+        gate: &Arc<Gate>,
         http_port: u16,
         listener: &dyn Listener,
     ) -> Arc<Self> {
@@ -74,6 +82,7 @@ impl Registry {
         };
         Arc::new(Self {
             mesh: mesh.clone(),
+            gate: Arc::clone(gate),
             env: env.clone(),
             description,
             addresses: config.broadcast_addresses.clone(),
@@ -87,9 +96,20 @@ impl Registry {
     #[bruit_env::compiled_once]
     pub async fn serve(self: Arc<Self>, mut listener: Box<dyn Listener>, exit: Exiting) {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
         loop {
             match listener.accept().await {
-                Ok((conn, peer)) => {
+                Ok((conn, ends)) if !self.gate.admits(client_of(ends), false) => {
+                    let sentence = self.gate.refuse(client_of(ends));
+                    // Strangers have places of their own, so that they can keep no nsqd out.
+                    if let Ok(slot) = Arc::clone(&strangers).try_acquire_owned() {
+                        self.env.spawn_until(&exit, async move {
+                            let _ = timeout(REFUSING, turn_away(conn, sentence)).await;
+                            drop(slot);
+                        });
+                    }
+                }
+                Ok((conn, Ends { peer, .. })) => {
                     let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
                         tracing::warn!(
                             "registration of {peer} refused: there are {CONNECTIONS_MAX} connections"
@@ -162,6 +182,16 @@ impl Registry {
         let address = Vantage::new(Some(peer), &here).choose(&self.addresses, heard);
         let broadcast_address = address.unwrap_or(&self.description.hostname).to_owned();
         LookupDescription { broadcast_address, ..self.description.clone() }
+    }
+}
+
+/// Tell a producer why it may not register. What it sends is read, since closing at once could reset the connection first.
+async fn turn_away(mut conn: Conn, sentence: String) {
+    let refusal = Refusal::new("E_UNAUTHORIZED", format!("registering shows no token. {sentence}"));
+    let mut reply = Vec::new();
+    registration::put_reply(&mut reply, refusal.to_string().as_bytes());
+    if send(&mut conn, &mut reply).await && conn.writer.shutdown().await.is_ok() {
+        let _ = tokio::io::copy(&mut conn.reader, &mut tokio::io::sink()).await;
     }
 }
 

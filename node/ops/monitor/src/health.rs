@@ -28,6 +28,10 @@ pub fn why_not_started(node: &NodeParts) -> Vec<Reason> {
 /// Why publishers should go to another node.
 pub fn why_not_ready(node: &NodeParts) -> Vec<Reason> {
     let mut reasons = why_not_started(node);
+    reasons.extend(node.gate.why_closed().map(|_| Reason {
+        code: "no_tokens",
+        message: "this node serves no client: it has no tokens, while its mesh requires them".to_owned(),
+    }));
     if let Err(message) = node.broker.health() {
         let view = node.mesh.view();
         let about = view.member(view.me()).and_then(|me| me.about.as_deref());

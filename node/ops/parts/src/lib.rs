@@ -4,7 +4,7 @@ pub mod stats;
 
 use std::{sync::Arc, time::SystemTime};
 
-use bruit_access::auth::Auth;
+use bruit_access::{auth::Auth, gate::Gate};
 use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
 use bruit_config::Config;
@@ -29,6 +29,7 @@ pub struct NodeParts {
     pub homes: Arc<Homes>,
     pub watch: Arc<Watch>,
     pub auth: Option<Arc<Auth>>,
+    pub gate: Arc<Gate>,
     /// When the node started, by the wall clock; for display.
     pub started: SystemTime,
     /// When the node started, by the monotonic clock.

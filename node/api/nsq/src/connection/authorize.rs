@@ -7,24 +7,28 @@ use std::{
     task::{Context, Poll},
 };
 
-use bruit_access::auth::{self, Asker, Auth, Caller, Decision, Optional, Presence, Source, Undecided, Via};
-use bruit_access::places::Holder;
+use bruit_access::auth::{self, Asker, Auth, Caller, Decision, Presence, Source, Undecided, Via};
+use bruit_access::{gate::Credentials, places::Holder};
 use bruit_broker::Identity;
 use bruit_wire::{
     auth::{Grant, Scope},
     nsq::{ClientError, Command, Content, Decoder, FrameType, HeaderBlock, Need},
+    trust::ClientAddress,
 };
 use tokio::sync::oneshot;
 
 use super::Connection;
+use crate::session::ServerFacts;
 
 /// The start of an MPUB.
 const MULTI_PUBLISH: &[u8] = b"MPUB ";
 
 /// A connection's secret, and what it allows.
-#[derive(Default)]
 pub(super) struct Authorization {
-    /// `None` when everybody may do everything.
+    address: ClientAddress,
+    /// Whether the client is served without a valid token.
+    is_trusted: bool,
+    /// `None` if the node has no tokens.
     auth: Option<Arc<Auth>>,
     secret: Arc<[u8]>,
     /// The secret of a REAUTH, for as long as this node lacks its entry or its key.
@@ -37,7 +41,7 @@ pub(super) struct Authorization {
     recheck: Option<Answer>,
     /// The last topic that the client was allowed to publish to; most connections need no other.
     topic: String,
-    /// Set while the client is served only because tokens are optional. It is listed once, and not checked further.
+    /// Set while the client is served only because of `--trust`. It is listed once, and not checked further.
     tolerated: Option<Presence>,
 }
 
@@ -56,7 +60,7 @@ enum Verdict {
     Go,
     /// Let it wait: the last decision is no longer valid.
     AskAgain,
-    /// Refuse it, unless tokens are optional.
+    /// Refuse it, unless `--trust` excuses the client.
     Refuse(Offence),
 }
 
@@ -67,6 +71,8 @@ struct Offence {
     /// The command, without its body.
     request: String,
     why: String,
+    /// Whether the client has shown a valid token.
+    has_token: bool,
 }
 
 impl Offence {
@@ -74,19 +80,39 @@ impl Offence {
     fn of(name: &'static str, topic: &str, channel: Option<&str>, grant: Option<&Grant>) -> Self {
         let request = Vec::from_iter([name, topic].into_iter().chain(channel)).join(" ");
         let Some(grant) = grant else {
-            return Self { error: ClientError::auth_first(name), request, why: auth::NO_TOKEN.to_owned() };
+            return Self {
+                error: ClientError::auth_first(name),
+                request,
+                why: auth::NO_TOKEN.to_owned(),
+                has_token: false,
+            };
         };
         let why = auth::lacks(if channel.is_some() { "subscribe" } else { "publish" }, topic, channel);
         let mut error = ClientError::unauthorized(name, topic, channel.unwrap_or_default());
         // A hint follows nsqd's words, and only for a kind of grant that nsqd does not have.
         error.text = grant.explained(error.text.into_owned()).into();
-        Self { error, request, why }
+        Self { error, request, why, has_token: !grant.authorizations.is_empty() }
     }
 }
 
 impl Authorization {
-    pub(super) fn new(auth: Option<Arc<Auth>>) -> Self {
-        Self { auth, ..Self::default() }
+    pub(super) fn new(facts: &ServerFacts, address: ClientAddress) -> Self {
+        Self {
+            address,
+            is_trusted: facts.gate.admits(address, false),
+            auth: facts.auth.clone(),
+            secret: Arc::default(),
+            next_secret: None,
+            decision: None,
+            asking: None,
+            recheck: None,
+            topic: String::new(),
+            tolerated: None,
+        }
+    }
+
+    pub(super) const fn is_trusted(&self) -> bool {
+        self.is_trusted
     }
 
     /// Whether commands have to wait for an answer.
@@ -113,17 +139,15 @@ impl Authorization {
         self.decision.is_some()
     }
 
-    /// Whether the client still has to AUTH.
-    fn is_due(&self) -> bool {
-        self.auth.is_some() && !self.is_authorized() && !self.is_optional()
-    }
-
-    fn is_optional(&self) -> bool {
-        self.auth.as_ref().is_some_and(|auth| auth.optional() == Optional::All)
+    /// Whether the client still has to show a token, or a certificate where there are no tokens.
+    const fn is_due(&self) -> bool {
+        !self.is_trusted && !self.is_authorized()
     }
 
     fn check(&mut self, command: &Command<'_>) -> Verdict {
-        let Some(auth) = &self.auth else { return Verdict::Go };
+        if self.auth.is_none() && self.is_trusted {
+            return Verdict::Go;
+        }
         let (name, topic, channel) = match *command {
             Command::Publish { topic, .. } => ("PUB", topic, None),
             Command::MultiPublish { topic, .. } => ("MPUB", topic, None),
@@ -131,7 +155,7 @@ impl Authorization {
             Command::Subscribe { topic, channel } => ("SUB", topic, Some(channel)),
             _ => return Verdict::Go,
         };
-        let Some(decision) = &self.decision else {
+        let Some((auth, decision)) = self.auth.as_ref().zip(self.decision.as_ref()) else {
             return match self.tolerated {
                 Some(_) => Verdict::Go,
                 None => Verdict::Refuse(Offence::of(name, topic, channel, None)),
@@ -176,6 +200,39 @@ impl Connection {
         }
     }
 
+    /// Whether nothing that the client could show would let it in. It is told so at once, which frees its place.
+    pub(super) fn is_shut_out(&self) -> bool {
+        let gate = &self.facts.gate;
+        gate.is_closed() || (!self.authorization.is_trusted && gate.credentials() == Credentials::None)
+    }
+
+    /// End the connection of a client that a node without tokens does not trust.
+    pub(super) fn refuse_stranger(&mut self) {
+        self.fail(&self.untrusted());
+    }
+
+    /// Ask the gate again, now that a TLS handshake has succeeded.
+    pub(super) fn trust_certificate(&mut self) {
+        if self.facts.gate.admits(self.authorization.address, true) {
+            self.authorization.is_trusted = true;
+            self.session.trust();
+        }
+    }
+
+    fn untrusted(&self) -> ClientError {
+        let text = self.facts.gate.refuse(self.authorization.address).into();
+        ClientError { code: "E_UNAUTHORIZED", text, fatal: true }
+    }
+
+    /// The error for a client without a valid token. What to do follows nsqd's words for that `error`.
+    fn with_remedy(&self, error: ClientError) -> ClientError {
+        if self.authorization.auth.is_none() {
+            return self.untrusted();
+        }
+        let text = format!("{}. {}", error.text, self.facts.gate.refuse(self.authorization.address));
+        ClientError { text: text.into(), ..error }
+    }
+
     /// The headers to store in place of those that claim what only nodes and administrators may, by the place of their message.
     pub(super) fn unforged(&self, messages: &[Content<'_>]) -> Vec<(usize, HeaderBlock)> {
         let grant = self.authorization.decision.as_ref().map(|decision| &decision.grant);
@@ -187,12 +244,18 @@ impl Connection {
         messages.iter().enumerate().filter_map(unforged).collect()
     }
 
-    /// The error for an offence. While tokens are optional there is none, and the client is listed.
-    fn judge(&mut self, Offence { error, request, why }: Offence) -> Option<ClientError> {
+    /// The error for an offence. There is none if `--trust` excuses it, and the client is listed then.
+    fn judge(&mut self, Offence { error, request, why, has_token }: Offence) -> Option<ClientError> {
+        let is_excused =
+            if has_token { self.facts.gate.trusted().is_any() } else { self.authorization.is_trusted };
+        if !is_excused {
+            // Only these two codes blame a token that is missing or unknown, and no outage.
+            let lacks_token = !has_token && matches!(error.code, "E_AUTH_FIRST" | "E_UNAUTHORIZED");
+            return Some(if lacks_token { self.with_remedy(error) } else { error });
+        }
+
         let authorization = &mut self.authorization;
-        let Some(auth) = authorization.auth.as_ref().filter(|_| authorization.is_optional()) else {
-            return Some(error);
-        };
+        let auth = authorization.auth.as_ref()?;
         let client = self.client.stats();
         authorization.tolerated = Some(auth.tolerate(Caller {
             ip: self.client.remote_ip(),
@@ -213,12 +276,12 @@ impl Connection {
             return error;
         }
         if bytes.starts_with(MULTI_PUBLISH) && matches!(error.code, "E_BAD_BODY" | "E_BAD_MESSAGE") {
-            return ClientError::auth_first("MPUB");
+            return self.with_remedy(ClientError::auth_first("MPUB"));
         }
         let name = bytes.split(|byte| *byte == b' ').next().unwrap_or_default();
         let name = ["PUB", "MPUB", "DPUB"].into_iter().find(|publish| publish.as_bytes() == name);
         match (name, Decoder::new().decode(bytes, &self.session.trusting_rules())) {
-            (Some(name), Ok(_)) => ClientError::auth_first(name),
+            (Some(name), Ok(_)) => self.with_remedy(ClientError::auth_first(name)),
             _ => error,
         }
     }
@@ -228,7 +291,7 @@ impl Connection {
     pub(super) fn premature(&self, bytes: &[u8], need: Need) -> Option<ClientError> {
         let is_multi_publish = self.authorization.is_due() && bytes.starts_with(MULTI_PUBLISH);
         let has_line = is_multi_publish && need.interrupted().is_some();
-        has_line.then(|| ClientError::auth_first("MPUB"))
+        has_line.then(|| self.with_remedy(ClientError::auth_first("MPUB")))
     }
 
     /// Handle AUTH. The answer follows once it is known what the secret allows.
@@ -332,7 +395,7 @@ impl Connection {
         // Its subscription is not requested again. It has to stay listed, and must neither outlast its entry in the file of
         // tokens nor pass to a token that does not allow it.
         let is_checked = was_of_file
-            || self.authorization.is_optional()
+            || self.authorization.is_trusted
             || self.session.has_reauth
             || auth.rechecks_subscriptions();
         if let Some(offence) = self.forbidden_subscription().filter(|_| is_checked)
@@ -344,7 +407,9 @@ impl Connection {
 
     /// End the connection, or go on as with a client that has no token. The `first` decision answers an AUTH.
     fn not_authorized(&mut self, first: bool, error: ClientError, why: &str) {
-        if let Some(error) = self.judge(Offence { error, request: "AUTH".to_owned(), why: why.to_owned() }) {
+        if let Some(error) =
+            self.judge(Offence { error, request: "AUTH".to_owned(), why: why.to_owned(), has_token: false })
+        {
             return self.fail(&error);
         }
         self.authorization.decision = None;

@@ -116,6 +116,9 @@ impl Connection {
         }
         self.opened = true;
         self.deadlines.opened(Instant::now());
+        if self.is_shut_out() {
+            self.refuse_stranger();
+        }
         Some(magic.len())
     }
 

@@ -80,6 +80,7 @@ impl Connection {
                     // Compression alone does not protect anything.
                     if session.is_some() {
                         self.session.secured();
+                        self.trust_certificate();
                     }
                     self.client.set_tls_session(session);
                     true

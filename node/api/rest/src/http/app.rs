@@ -10,7 +10,8 @@ use axum::{
 use bruit_cluster::ask::ANSWER_MAX;
 use bruit_env::BoxFut;
 use bruit_http::{
-    extension::{Extension, FromPeer},
+    extension::{Extension, FromPeer, is_from_peer},
+    gate,
     origin::Origins,
     page::protect,
     query::Query,
@@ -23,6 +24,7 @@ use bytes::Bytes;
 use http::{
     HeaderName, HeaderValue, Method, StatusCode,
     header::{ACCEPT, ALLOW, DATE, LOCATION},
+    request::Parts,
 };
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use parking_lot::Mutex;
@@ -120,9 +122,6 @@ impl App {
         });
         self.dated(match refusing {
             Some((_, https_port)) => tls_required(https_port),
-            None if self.is_for_other_mesh(&request) => {
-                ApiError::unavailable("this node belongs to another mesh").into_response()
-            }
             None => self.route(request).await,
         })
     }
@@ -147,19 +146,55 @@ impl App {
         last.get_or_insert_with(|| (second, write())).1.clone()
     }
 
-    async fn route(&self, request: Request) -> Response {
+    async fn route(&self, mut request: Request) -> Response {
         let route = self.table.route(request.method(), request.uri().path());
         let extension = self.extension.as_ref().filter(|it| route.is_none() && it.claims(&request));
+        // `None` for those who pass without a token wherever they are.
+        let client = is_of_client(&request).then(|| gate::client(request.extensions()));
+        if let Some(refusal) = client.and_then(|_| self.refusal_of_stranger(&request)) {
+            return refuse(extension, &request, refusal);
+        }
+        if let Some(refusal) = client.and_then(|_| self.origins.refusal_of_name(request.headers())) {
+            let (head, body) = request.into_parts();
+            let has_token = Box::pin(self.has_valid_token(&head)).await;
+            request = Request::from_parts(head, body);
+            if !has_token {
+                return refuse(extension, &request, refusal);
+            }
+        }
+        if self.is_for_other_mesh(&request) {
+            return ApiError::unavailable("this node belongs to another mesh").into_response();
+        }
         if let Some(refusal) =
             (route.is_some() || extension.is_some()).then(|| self.origins.refusal(&request)).flatten()
         {
             return refusal;
         }
-        match (route, extension) {
+
+        let response = match (route, extension) {
             (Some(route), _) => self.serve(route, request).await,
             (None, Some(extension)) => Arc::clone(extension).answer(request).await,
             (None, None) => self.answer_stray(&request),
+        };
+        // A pull may have begun to wait before this node heard that its mesh requires tokens.
+        match client.filter(|_| self.state.gate.is_closed()) {
+            Some(client) => gate::refuse(&self.state.gate, client).into_response(),
+            None => response,
         }
+    }
+
+    /// Without tokens, the address decides. With them, the guard does, since it depends on what is asked for.
+    fn refusal_of_stranger(&self, request: &Request) -> Option<ApiError> {
+        match self.state.front.guard() {
+            Some(_) => None,
+            None => gate::check(&self.state.gate, request.extensions()).err(),
+        }
+    }
+
+    /// A stranger's page has no token, so whoever shows one may use any name.
+    async fn has_valid_token(&self, request: &Parts) -> bool {
+        let Some(guard) = self.state.front.guard() else { return false };
+        guard.grant_of_bearer(request).await.is_some_and(|grant| grant.is_ok())
     }
 
     /// Answer a request that matches no route.
@@ -274,6 +309,21 @@ impl App {
             let response = if is_change { state.finish(work).await } else { work.await }.into_response();
             if may_be_long { state.front.expensive.admit(response).await } else { response }
         })
+    }
+}
+
+/// Whether a request is neither a probe, nor made for a client that was checked elsewhere.
+fn is_of_client(request: &Request) -> bool {
+    !gate::is_probe(request.uri().path())
+        && !is_from_peer(request)
+        && request.extensions().get::<Admitted>().is_none()
+}
+
+/// Refuse a request in the form of the API that it is for.
+fn refuse(extension: Option<&Arc<dyn Extension>>, request: &Request, refusal: ApiError) -> Response {
+    match extension {
+        Some(extension) => extension.refuse(request, refusal),
+        None => refusal.into_response(),
     }
 }
 

@@ -7,6 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bruit_cluster::ask::{Answers, At, Missing, NodeName, Question, SCAN, Who};
+use bruit_env::Ends;
 use bruit_gossip::NodeId;
 use bruit_http::{
     body::Received,
@@ -15,7 +16,6 @@ use bruit_http::{
     local::CheckOnly,
     query::Query,
     reply::{self, ApiError},
-    serve::ClientAddress,
 };
 use bruit_queues::{Author, Caller, Queues, Reader, messages::Reach};
 use bruit_watch::watch::team::Team;
@@ -107,6 +107,11 @@ impl Call {
         }
     }
 
+    /// Whether the client may do everything, whatever a token allows.
+    pub(super) fn is_open(&self) -> bool {
+        self.state.front.guard().is_none_or(|guard| guard.waives_rights(&self.request, self.grant()))
+    }
+
     /// The client's token, if it may see only the topics that it manages.
     pub(super) fn team(&self) -> Option<Arc<Grant>> {
         let is_guarded = self.state.front.guard().is_some_and(|it| it.is_enforced() && it.guards_reading());
@@ -126,7 +131,7 @@ impl Call {
     }
 
     pub(super) fn client(&self) -> Option<SocketAddr> {
-        self.request.extensions.get().map(|ClientAddress(address)| *address)
+        self.request.extensions.get::<Ends>().map(|ends| ends.peer)
     }
 
     pub(super) fn author(&self) -> Author {

@@ -9,9 +9,11 @@ use std::{
 };
 
 use axum::{body::Body, extract::Request};
+use bruit_access::gate::{Credentials, Gate};
 use bruit_broker::{Broker, Opening};
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Ports};
+use bruit_env::Ends;
 use bruit_env::{
     Env, WallClock,
     exit::{self, Exit},
@@ -126,6 +128,7 @@ impl Fixture {
             homes,
             watch: Arc::clone(&watch),
             auth: None,
+            gate: Arc::new(Gate::new("this node", None, Credentials::None)),
         };
         let state = HttpState::new(figures, Arc::default(), ports);
         Self { app: app(state.clone()), lookup: lookup_app(state), broker, mesh, watch, exit, _dir: dir }
@@ -164,7 +167,11 @@ pub(super) fn error(status: u16, code: &str) -> (u16, String) {
 }
 
 async fn ask(app: &App, method: &str, target: &str, body: &str) -> (u16, String) {
-    let request = Request::builder().method(method).uri(target).body(Body::from(body.to_owned()));
+    let request = Request::builder()
+        .method(method)
+        .uri(target)
+        .extension(Ends::on_loopback(1))
+        .body(Body::from(body.to_owned()));
     let response = app.answer(request.unwrap()).await;
     let status = response.status().as_u16();
     let body = response.into_body().collect().await.unwrap().to_bytes();

@@ -115,11 +115,6 @@ impl HttpState {
         }
     }
 
-    /// Whether everybody who reaches a port may do everything there.
-    fn is_open(&self) -> bool {
-        self.front.guard().is_none_or(|guard| !guard.is_enforced())
-    }
-
     /// Run `work` to completion even if the client disconnects.
     async fn finish(&self, work: impl Future<Output = reply::Answer> + Send + 'static) -> reply::Answer {
         let (done, answer) = oneshot::channel();

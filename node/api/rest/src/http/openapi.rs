@@ -80,7 +80,7 @@ fn operation(route: &Route, components: &Value) -> Value {
         "summary": summary,
         "parameters": parameters,
         "responses": responses(route, &components["headers"]),
-        // Whether a token is needed depends on `--http-auth`.
+        // Whether a token is needed depends on the settings.
         "security": if route.right == Right::Anyone { json!([]) } else { json!([{}, { "token": [] }]) },
     });
     if WITH_BODY.contains(&route.path) && !route.method.is_safe() {

@@ -19,7 +19,7 @@ use std::{
 };
 
 use axum::{body::Body, extract::Request, response::Response};
-use bruit_access::message_headers::is_deliberate;
+use bruit_access::{gate::client_of, message_headers::is_deliberate};
 use bruit_env::{Conn, exit::Exiting};
 use bruit_http::{
     front::caller,
@@ -155,9 +155,10 @@ impl Shortcut {
             }
             self.publishes = if post.is_publish { self.publishes.saturating_add(1) } else { 0 };
 
-            let limits = &self.app.state.config.limits;
-            let needs_no_check =
-                self.app.state.front.guard().is_none() && (1..=limits.max_msg_size).contains(&post.body_len);
+            let state = &self.app.state;
+            let needs_no_check = state.front.guard().is_none()
+                && state.gate.admits(client_of(self.peer.ends), false)
+                && (1..=state.config.limits.max_msg_size).contains(&post.body_len);
             match post.bare.as_ref().filter(|_| needs_no_check) {
                 Some(topic) => self.publish_bare(topic, &post).await?,
                 None => self.route(&post).await?,

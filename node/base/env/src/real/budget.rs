@@ -13,7 +13,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
 };
 
-use crate::{BoxFut, Conn, Listener, LogThrottle};
+use crate::{BoxFut, Conn, Ends, Listener, LogThrottle};
 
 /// How many more connections may be accepted. Clones share it.
 #[derive(Clone)]
@@ -37,19 +37,20 @@ struct Bounded {
 }
 
 impl Listener for Bounded {
-    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, Ends)>> {
         Box::pin(async move {
             loop {
-                let (Conn { reader, writer }, peer) = self.listener.accept().await?;
+                let (Conn { reader, writer }, ends) = self.listener.accept().await?;
                 if let Ok(place) = Arc::clone(&self.budget.0).try_acquire_owned().map(Arc::new) {
                     let reader = Box::new(Counted { half: reader, _place: Arc::clone(&place) });
                     let writer = Box::new(Counted { half: writer, _place: place });
-                    return Ok((Conn { reader, writer }, peer));
+                    return Ok((Conn { reader, writer }, ends));
                 }
                 if let Some(count) = self.refusals.due() {
                     tracing::warn!(
-                        "connections refused: {count}, the last one from {peer}; no file descriptor is left for \
-                         clients: raise ulimit -n"
+                        "connections refused: {count}, the last one from {}; no file descriptor is left for \
+                         clients: raise ulimit -n",
+                        ends.peer
                     );
                 }
             }

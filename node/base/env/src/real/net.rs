@@ -13,7 +13,7 @@ use rustix::net::sockopt::{set_ipv6_v6only, set_socket_keepalive, set_tcp_keepid
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
 use super::{
-    super::{BoxFut, Conn, Listener, Net},
+    super::{BoxFut, Conn, Ends, Listener, Net},
     budget::Budget,
     movable,
 };
@@ -145,11 +145,13 @@ struct RealListener {
 }
 
 impl Listener for RealListener {
-    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, Ends)>> {
         Box::pin(async move {
             let (stream, peer) = self.listener.accept().await?;
             // On a socket for both protocols, an IPv4 peer appears as ::ffff:10.0.0.1.
-            Ok((conn(stream, self.expects_moves), SocketAddr::new(peer.ip().to_canonical(), peer.port())))
+            let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+            let local = stream.local_addr()?.ip().to_canonical();
+            Ok((conn(stream, self.expects_moves), Ends { peer, local }))
         })
     }
 
@@ -183,7 +185,7 @@ mod tests {
     async fn bytes_travel_both_ways_and_writes_are_vectored() {
         let mut listener = NET.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (mut conn, peer) = listener.accept().await.unwrap();
+        let (mut conn, Ends { peer, .. }) = listener.accept().await.unwrap();
         assert_eq!(peer, client.local_addr().unwrap());
         assert!(conn.writer.is_write_vectored());
 
@@ -206,8 +208,8 @@ mod tests {
         let hosts: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         for host in hosts.into_iter().take(if has_ipv6 { 2 } else { 1 }) {
             let client = TcpStream::connect((host, port)).await.unwrap();
-            let (_, peer) = listener.accept().await.unwrap();
-            assert_eq!(peer, client.local_addr().unwrap());
+            let (_, ends) = listener.accept().await.unwrap();
+            assert_eq!(ends, Ends { peer: client.local_addr().unwrap(), local: host });
         }
         let error = NET.listen(([0, 0, 0, 0], port).into()).await.err().unwrap();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
@@ -221,7 +223,7 @@ mod tests {
         let mut listener = NET.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let server = listener.local_addr().unwrap();
         let _opened = NET.connect(server).await.unwrap();
-        let (_accepted, client) = listener.accept().await.unwrap();
+        let (_accepted, Ends { peer: client, .. }) = listener.accept().await.unwrap();
         for (local, remote) in [(server, client), (client, server)] {
             let next_probe = || Platform::NATIVE.next_keep_alive(local.port(), remote.port());
             eventually(|| next_probe().is_some_and(|wait| wait <= KEEP_ALIVE));

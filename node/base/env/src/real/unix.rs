@@ -2,7 +2,7 @@
 
 use std::{
     fs, io,
-    net::{Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     os::unix::fs::FileTypeExt,
     path::{Path, PathBuf},
 };
@@ -10,7 +10,7 @@ use std::{
 use tokio::net::{UnixListener, UnixStream};
 
 use super::movable;
-use crate::{BoxFut, Conn, Listener};
+use crate::{BoxFut, Conn, Ends, Listener};
 
 /// Listen at `path`. A socket that a dead process has left there is replaced; anything else is not.
 pub(super) async fn listen(path: &Path) -> io::Result<Box<dyn Listener>> {
@@ -45,12 +45,12 @@ struct Socket {
 }
 
 impl Listener for Socket {
-    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, Ends)>> {
         Box::pin(async move {
             let (stream, _) = self.listener.accept().await?;
             self.accepted = self.accepted.checked_add(1).unwrap_or(1);
             let conn = if self.expects_moves { movable::conn(stream) } else { conn(stream) };
-            Ok((conn, (Ipv4Addr::LOCALHOST, self.accepted).into()))
+            Ok((conn, Ends::on_loopback(self.accepted)))
         })
     }
 

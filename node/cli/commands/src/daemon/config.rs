@@ -25,7 +25,7 @@ enum ConfigCommand {
     /// Show each setting as a node would take it, and whether a flag, the environment, the file or nobody
     /// decided it
     Show(ShowArgs),
-    /// Check the settings, and the tokens and certificates that they name, before a node gets them. Exits with 1 if a file is unfit
+    /// Check the settings, and the tokens and certificates that they name, before a node gets them, and say whom it would refuse. Exits with 1 if a file is unfit
     Check(Flags),
 }
 
@@ -49,14 +49,17 @@ enum Output {
 /// # Errors
 /// Invalid settings.
 pub(crate) fn run(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
-    let (ConfigCommand::Show(ShowArgs { flags, .. }) | ConfigCommand::Check(flags)) = &args.command;
-    let Resolved { settings, options } = Resolved::from_flags(Persona::Bruit, flags, std::env::vars_os())?;
+    let args = match &args.command {
+        ConfigCommand::Show(args) => args,
+        ConfigCommand::Check(flags) => {
+            let inspected = Resolved::inspect(Persona::Bruit, flags, std::env::vars_os())?;
+            return crate::runtime::block_on(check::run(inspected));
+        }
+    };
+    let Resolved { settings, .. } = Resolved::from_flags(Persona::Bruit, &args.flags, std::env::vars_os())?;
     for warning in &settings.warnings {
         remark!("bruit: {warning}");
     }
-    let ConfigCommand::Show(args) = &args.command else {
-        return crate::runtime::block_on(check::run(&settings.config, &options));
-    };
     let shown = match args.output {
         Output::Table => table(&settings.rows),
         Output::Json => json(&settings.rows, |row| row.value.clone()),

@@ -9,3 +9,4 @@ pub(crate) mod serve;
 pub(super) mod sidecar;
 pub(crate) mod simulate;
 pub(crate) mod systemd;
+mod trust;

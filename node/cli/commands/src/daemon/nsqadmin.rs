@@ -42,6 +42,9 @@ pub(crate) struct AdminArgs {
     /// Name under which browsers reach it, if that is not its address; may be repeated
     #[arg(long, value_name = "HOST")]
     ui_host: Vec<String>,
+    /// Other hosts that it serves: addresses, networks such as 10.0.0.0/24, or any; may be repeated [env: BRUIT_TRUST]
+    #[arg(long, value_name = "LIST")]
+    trust: Vec<String>,
     /// nsqadmin's file of settings (TOML)
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -117,6 +120,7 @@ struct File {
     http_address: Option<String>,
     nsqlookupd_http_addresses: Vec<String>,
     nsqd_http_addresses: Vec<String>,
+    trust: Vec<String>,
     admin_users: Vec<String>,
     acl_http_header: Option<String>,
     #[serde(flatten)]
@@ -173,6 +177,7 @@ pub(crate) fn run(args: &AdminArgs) -> anyhow::Result<ExitCode> {
         },
         base_path: format!("/{}", args.base_path.trim_matches('/')).trim_end_matches('/').to_owned(),
         hosts: own.into_iter().chain(args.ui_host.iter().cloned()).collect(),
+        trust: super::trust::of(&args.trust, &file.trust)?,
         admins: if args.admin_user.is_empty() { &file.admin_users } else { &args.admin_user }.clone(),
         user_header: header.parse().with_context(|| format!("--acl-http-header {header:?}"))?,
     };

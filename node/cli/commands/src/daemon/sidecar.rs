@@ -67,8 +67,10 @@ pub(crate) struct SidecarArgs {
     /// How long all pushes of a channel may fail before they use attempts, one message at a time
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
     push_grace_period: Duration,
-    /// Listen beyond loopback. Whoever reaches those addresses has the token's permissions
-    #[arg(long)]
+    /// Other hosts that it serves, with the token's permissions: addresses, networks such as 10.0.0.0/24, or any; may be repeated [env: BRUIT_TRUST]
+    #[arg(long, value_name = "LIST")]
+    trust: Vec<String>,
+    #[arg(long, hide = true)]
     allow_remote: bool,
     /// Its name among the nodes' clients [default: the host's name]
     #[arg(long, value_name = "NAME")]
@@ -106,7 +108,7 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     let seeds = variables.nodes(&args.node).map_err(anyhow::Error::msg)?;
     let proxy = variables.proxy(args.proxy.as_deref()).map_err(wrong)?;
     let PushEntries { targets, declarations } = variables.push(&args.push).map_err(wrong)?;
-    let settings = args.settings(targets).map_err(wrong)?;
+    let settings = args.settings(targets)?;
     log::start(&bruit_node::LogControl::default())?;
     // Before a missing node is refused: a misspelt variable may be why.
     for warning in variables.ignored(args.given_flags(&access), proxy.is_some()) {
@@ -186,23 +188,18 @@ impl SidecarArgs {
         }
     }
 
-    fn settings(&self, push: Vec<PushTarget>) -> Result<Settings, String> {
-        let named = [("tcp", &self.tcp_address), ("http", &self.http_address)];
-        let remote = named
-            .into_iter()
-            .find(|(_, address)| matches!(address, Address::Tcp(it) if !it.ip().is_loopback()));
-        if let Some((flag, address)) = remote.filter(|_| !self.allow_remote) {
-            return Err(format!(
-                "--{flag}-address {address} can be reached from other machines, which would all have the token's permissions: write \
-                 127.0.0.1, or add --allow-remote"
-            ));
+    fn settings(&self, push: Vec<PushTarget>) -> Result<Settings, SettingsError> {
+        if self.allow_remote {
+            let why = "--allow-remote no longer exists: name the hosts that may use the token in --trust, or write --trust any";
+            return Err(SettingsError(vec![why.to_owned()]));
         }
         Ok(Settings {
             name: self.name.clone().unwrap_or_else(hostname),
             push,
             push_grace_period: self.push_grace_period,
             body_max: usize::try_from(self.max_body_size).unwrap_or(usize::MAX),
-            takes_any_host: self.allow_remote || matches!(self.http_address, Address::Unix(_)),
+            takes_any_host: !matches!(self.http_address, Address::Tcp(address) if address.ip().is_loopback()),
+            trust: super::trust::of(&self.trust, &[])?,
         })
     }
 

@@ -1,4 +1,4 @@
-//! `bruit unauthorized`: who is let in only because tokens are optional.
+//! `bruit unauthorized`: who is let in only because of `--trust`, although there are tokens.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -24,7 +24,7 @@ use crate::{
 /// Arguments of `bruit unauthorized`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Nodes take notes while they run with --auth-optional: see `bruit help security`. JSON has all \
+    after_help = "Nodes take notes while they have both tokens and --trust: see `bruit help security`. JSON has all \
     their notes, whatever --within says.\n\n\
     Exit codes: 0 nobody would be refused, 4 some nodes cannot tell, 5 somebody would be refused."
 )]

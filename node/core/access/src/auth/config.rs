@@ -3,6 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use bruit_fetch::Url;
+use bruit_wire::trust::Trusted;
 
 /// Where to look up secrets, and what needs one.
 #[derive(Debug, Clone)]
@@ -17,10 +18,10 @@ pub struct AuthConfig {
     pub request_timeout: Duration,
     /// A file of tokens, consulted before the servers.
     pub tokens_file: Option<PathBuf>,
-    /// Which parts of the HTTP API need a token.
+    /// Which parts of the HTTP API need a token, if there are tokens.
     pub http: HttpGuard,
-    /// Where those who would be refused are let in and listed instead.
-    pub optional: Optional,
+    /// The addresses that need none, if they are written. [`Gate`](crate::gate::Gate) has the rule.
+    pub trust: Option<Trusted>,
 }
 
 /// What [`AuthConfig`] would have gained, if it could grow.
@@ -41,17 +42,6 @@ pub struct AuthOptions {
     pub rechecks_subscriptions: bool,
 }
 
-/// Where tokens are checked, but not yet required.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Optional {
-    /// Nowhere.
-    Off,
-    /// Over HTTP, for a mesh that already requires them over TCP.
-    Http,
-    /// Over TCP and HTTP.
-    All,
-}
-
 /// How an authorisation server is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AuthMethod {
@@ -64,11 +54,9 @@ pub enum AuthMethod {
 /// Which parts of the HTTP API need a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HttpGuard {
-    /// Nothing, as with nsqd.
-    Off,
     /// Publishing, and everything else that changes something.
     Changes,
-    /// Everything but `/ping`.
+    /// Everything but the probes.
     All,
 }
 
@@ -80,8 +68,8 @@ impl Default for AuthConfig {
             connect_timeout: Duration::from_secs(2),
             request_timeout: Duration::from_secs(5),
             tokens_file: None,
-            http: HttpGuard::Off,
-            optional: Optional::Off,
+            http: HttpGuard::All,
+            trust: None,
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A connection asks once and keeps the [`Decision`] while [`Auth::is_current`] says so. The guard of the HTTP API
 //! does the same. `tokens` is the file, `jwt` verifies, `server` asks the servers, and `bruit_wire::auth` parses their answers.
-//! While tokens are optional, `tolerated` lists those who would be refused.
+//! `tolerated` lists those who would be refused but for `--trust`.
 //!
 //! **Invariant:** only the connection that asked waits for a server. Questions run on the background runtime.
 
@@ -41,7 +41,7 @@ pub use self::{
     outage::Source,
 };
 pub use self::{
-    config::{AuthConfig, AuthMethod, HttpGuard, Optional, auth_server},
+    config::{AuthConfig, AuthMethod, HttpGuard, auth_server},
     tokens::{Signer, TokensStatus},
     tolerated::{Caller, Presence, Tolerated, Via, Visits},
 };
@@ -74,7 +74,6 @@ pub struct Auth {
     servers: Option<Servers>,
     env: Env,
     counts: Counts,
-    optional: Optional,
     tolerated: Mutex<List>,
     started: Instant,
 }
@@ -203,12 +202,11 @@ impl Auth {
             servers,
             env: env.clone(),
             counts: Counts::default(),
-            optional: config.optional,
             tolerated: Mutex::default(),
             started: Instant::now(),
         });
         auth.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-        if auth.optional != Optional::Off {
+        if config.trust.is_some() {
             env.spawn_until(&exit, Arc::clone(&auth).tend());
         }
         Ok(Some(auth))
@@ -221,12 +219,7 @@ impl Auth {
         }
     }
 
-    /// Where those who would be refused are let in.
-    pub const fn optional(&self) -> Optional {
-        self.optional
-    }
-
-    /// List a caller that is let in only because tokens are optional.
+    /// List a caller that is let in only because of `--trust`.
     pub fn tolerate(&self, caller: Caller) -> Presence {
         self.tolerated.lock().note(caller, self.uptime_ms())
     }

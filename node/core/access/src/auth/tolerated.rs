@@ -1,4 +1,4 @@
-//! The clients that were let in only because tokens are optional. Pure.
+//! The clients that were let in only because of `--trust`, although there are tokens. Pure.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 

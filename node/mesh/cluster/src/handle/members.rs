@@ -50,6 +50,11 @@ impl MeshHandle {
         self.core.input(Input::Storage(storage));
     }
 
+    /// Say whom this node serves.
+    pub fn announce_admission(&self, admission: bruit_wire::trust::Admission) {
+        self.core.with_mesh(|mesh, now| mesh.announce_admission(now, admission));
+    }
+
     /// Say whether this node has been told to stop.
     #[doc(hidden)]
     pub fn announce_stopping(&self, is_stopping: bool) {

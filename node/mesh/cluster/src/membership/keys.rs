@@ -94,7 +94,7 @@ pub(crate) async fn load(env: &Env, dir: &Path, config: &MeshConfig) -> Result<K
 }
 
 /// Whether `dir` holds keys.
-pub(crate) async fn are_saved(env: &Env, dir: &Path) -> bool {
+pub async fn are_saved(env: &Env, dir: &Path) -> bool {
     let listed = env.disk.list(dir).await;
     listed.is_ok_and(|files| files.iter().any(|file| file.name == KEYS))
 }

@@ -20,6 +20,12 @@ pub enum MeshError {
         /// The operating system's error.
         error: io::Error,
     },
+    /// The node has tokens and seeds, but no secret.
+    #[error(
+        "a node with tokens joins no mesh without a secret, since any user of this host could join it too and read everything: run \
+         `bruit key generate > secret`, and start every node with --cluster-secret-file secret"
+    )]
+    TokensWithoutSecret,
     /// Other machines can reach this node, and no secret authenticates them.
     #[error(
         "--gossip-address {address} can be reached from other machines, and there is no cluster secret: run \

@@ -41,7 +41,7 @@ pub fn render(sources: &NodeParts, topic: Option<String>) -> String {
         out.counter("auth_decisions_total", "Secrets checked, by outcome.").by("outcome", decisions);
     }
     if let Some(auth) = &sources.auth {
-        let help = "Connections and HTTP requests that were let in only because of --auth-optional.";
+        let help = "Connections and HTTP requests that were let in only because of --trust, although there are tokens.";
         out.counter("auth_tolerated_total", help).value(auth.tolerated_count());
         let help = "0 while the authorisation servers fail, or the issuer's keys cannot be loaded or verify no token.";
         let sources = auth.sources_up().map(|(source, is_up)| (source.name(), u64::from(is_up)));

@@ -2,9 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::UNIX_EPOCH};
 
-use bruit_access::auth::{HttpGuard, Optional};
 use bruit_broker::{Channel, ClientStats, PolicyTrait, Topic, dead_letter_channel, millis};
-use bruit_config::Role;
 use bruit_pull::Queue;
 use bruit_wire::{ChannelName, compress::Compression};
 
@@ -15,7 +13,7 @@ use super::{
     broadcast::is_broadcast,
     charts::{Measure, STEP_MS},
     queues::WINDOW,
-    report::{Activity, Guards, HostFigures, LimitReached, NodeReport, ReportQuery},
+    report::{Activity, HostFigures, LimitReached, NodeReport, ReportQuery},
     rows::{ChannelRow, ChannelScreen, ClientRow, TopicRow},
     rules::trouble,
     team::Team,
@@ -117,6 +115,7 @@ impl Watch {
             foreign_sender: self.mesh.foreign_sender().map(|host| host.to_string()),
             probation: self.mesh.probation().map(|(lasted, says)| (lasted.as_millis() as u64, says)),
             guards: Some(self.guards()),
+            admission: self.admission_report(),
             secrets: self.secrets_report(),
             tight_quotas: self.broker.quotas().into_iter().filter(|it| it.is_nearly_full()).collect(),
             full_channels: full
@@ -125,20 +124,6 @@ impl Watch {
                 })
                 .collect(),
             now_ms: self.now_ms(),
-        }
-    }
-
-    pub(super) fn guards(&self) -> Guards {
-        let (auth, view) = (&self.config.auth, self.mesh.view());
-        let has_http =
-            view.member(view.me()).and_then(|me| me.about.as_ref()).is_some_and(|it| it.http_port != 0);
-        // Tokens that are optional keep nobody out.
-        let http = if auth.optional == Optional::Off { auth.http } else { HttpGuard::Off };
-        Guards {
-            clients: (self.config.role == Role::Node)
-                .then(|| auth.is_enabled() && auth.optional != Optional::All),
-            changes: has_http.then_some(http != HttpGuard::Off),
-            reads: has_http.then_some(http == HttpGuard::All),
         }
     }
 

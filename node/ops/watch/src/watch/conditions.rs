@@ -4,6 +4,7 @@
 //! it against [what one node knows](super::Watch::here). None of them has a rule of its own.
 
 mod buffers;
+mod guards;
 mod messages;
 mod nodes;
 mod notes;
@@ -38,14 +39,18 @@ const CONDITIONS: [(&str, &str, Check); 17] = [
     ("dead_letters", "there are no new dead letters", queues::dead_letters),
     ("clocks", "the nodes' clocks agree", nodes::clocks),
     ("versions", "no node was left out of an upgrade", nodes::versions),
-    ("guards", "no node admits everybody while others ask for tokens", nodes::guards),
+    (
+        "guards",
+        "all nodes ask for tokens or none does, and none lacks a setting for who gets in",
+        guards::agree,
+    ),
     ("secrets", "tokens and certificates are current, and all nodes have the same tokens", secrets::current),
     ("room", "no quota is nearly used up, and no full channel stops its topic", room::left),
     ("buffers", "every buffering sidecar reports, and forwards its messages in time", buffers::forwarding),
 ];
 
 /// The kinds of finding during which no further node should be stopped.
-const UNSAFE: [&str; 14] = [
+const UNSAFE: [&str; 16] = [
     "down",
     "stopped",
     "no_seed",
@@ -60,6 +65,8 @@ const UNSAFE: [&str; 14] = [
     "file_rejected",
     "certificate_untrusted",
     "tokens_unverifiable",
+    "no_tokens",
+    "unprepared",
 ];
 
 /// Those of them that say no more than that a node is away, with what only its own disk has.
@@ -146,9 +153,8 @@ impl Snapshot {
 
         let notes = Vec::from_iter(self.nodes.iter().map(|node| {
             let probation = nodes::probation(node).filter(|it| it.is_brief(millis(alarms.settled)));
-            Vec::from_iter(
-                probation.into_iter().chain(nodes::foreign_packets(node)).chain(notes::of(self, node)),
-            )
+            let of_mesh = probation.into_iter().chain(nodes::foreign_packets(node));
+            Vec::from_iter(of_mesh.chain(guards::notes(node)).chain(notes::of(self, node)))
         }));
         self.nodes.iter_mut().zip(notes).for_each(|(node, notes)| node.notes = notes);
     }

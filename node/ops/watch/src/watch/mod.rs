@@ -12,6 +12,7 @@
 //! [`team`] says what a team's token may see of all this, and `team_snapshot` applies that.
 
 mod active;
+mod admission;
 #[doc(hidden)]
 pub mod broadcast;
 #[doc(hidden)]
@@ -122,6 +123,7 @@ pub struct Watch {
     restores: Mutex<Restores>,
     incidents: Mutex<Incidents>,
     secrets: OnceLock<secrets::Secrets>,
+    admission: OnceLock<admission::Watched>,
     skews: LogThrottle,
 }
 
@@ -161,6 +163,7 @@ impl Watch {
             restores: Mutex::default(),
             incidents: Mutex::default(),
             secrets: OnceLock::new(),
+            admission: OnceLock::new(),
             skews: LogThrottle::default(),
         });
         env.background.spawn(Box::pin(Arc::clone(&watch).run(exit)));

@@ -265,6 +265,7 @@ pub struct HostFigures {
     pub(crate) limits: Vec<LimitReached>,
     /// `None` for earlier releases.
     pub(crate) guards: Option<Guards>,
+    pub(crate) admission: super::admission::AdmissionReport,
     pub(crate) secrets: SecretsReport,
     /// The quotas that are nearly used up.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -66,6 +66,7 @@ impl Snapshot {
             node.buffers.retain(|row| row.owner == owner);
             node.figures.tight_quotas.retain(|quota| team.owns(&quota.pattern, ""));
             node.figures.foreign_sender = None;
+            node.figures.admission = Default::default();
             node.homeless.retain(|topic| team.sees(topic));
             for pushes in [&mut node.figures.paused_pushes, &mut node.figures.failing_pushes] {
                 pushes.retain(|push| team.owns(&push.topic, &push.channel));

@@ -6,13 +6,15 @@ use std::{
     sync::Arc,
 };
 
+use bruit_access::gate::{Credentials, Gate};
 use bruit_broker::Broker;
 use bruit_cluster::Vantage;
 use bruit_config::NSQ_VERSION;
 use bruit_gossip::{About, Holding, Member, NodeId, View};
-use bruit_wire::{TopicName, lookup};
+use bruit_http::{gate, serve::has_tls};
+use bruit_wire::{TopicName, lookup, trust::ClientAddress};
 
-use crate::http::HttpState;
+use crate::http::{HttpState, call::Call};
 
 pub(crate) struct Directory {
     view: Arc<View>,
@@ -28,6 +30,39 @@ pub(crate) struct TopicOwner<'a> {
     pub(crate) about: &'a About,
     /// Whether it is hidden from `/lookup` for this topic.
     pub(crate) tombstoned: bool,
+}
+
+/// A client that asks where to connect.
+pub(crate) struct Asker<'a> {
+    peer: Option<SocketAddr>,
+    address: ClientAddress,
+    /// Whether it will show a token, as far as this node can tell.
+    has_token: bool,
+    /// This node's.
+    gate: &'a Gate,
+    /// Whether it is let in by its certificate, which the other nodes will take too.
+    has_certificate: bool,
+}
+
+impl<'a> Asker<'a> {
+    pub(crate) async fn of(call: &'a Call) -> Self {
+        let (gate, request) = (&*call.state.gate, &call.request);
+        let is_trusted = gate::admits(gate, &request.extensions);
+        let has_token = match call.state.front.guard() {
+            None => false,
+            // Also under `--http-auth changes`: NSQ's libraries keep their token for the connection.
+            Some(_) if !is_trusted || call.grant().is_some() => true,
+            Some(guard) => guard.grant_of_bearer(request).await.is_some_and(|grant| grant.is_ok()),
+        };
+        let has_certificate = has_tls(request) && gate.credentials() == Credentials::Certificates;
+        Self {
+            peer: call.client(),
+            address: gate::client(&request.extensions),
+            has_token,
+            gate,
+            has_certificate,
+        }
+    }
 }
 
 /// A member or a registered nsqd, with what is known about it.
@@ -131,10 +166,30 @@ impl Directory {
         }
     }
 
-    /// Whether `client` can connect to a node, as far as the node's own word goes.
-    pub(crate) fn is_open_to(&self, (member, about): Shown<'_>, client: Option<SocketAddr>) -> bool {
-        !bruit_cluster::serves_own_host_only(about, member.peer.gossip.ip())
-            || self.address(member, about, client).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    /// Whether a client can connect to a node and is served there, as far as the node's own word goes.
+    pub(crate) fn serves(&self, (member, about): Shown<'_>, asker: &Asker<'_>) -> bool {
+        let is_in_reach = !bruit_cluster::serves_own_host_only(about, member.peer.gossip.ip())
+            || self.address(member, about, asker.peer).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        // A classic nsqd says nothing of this. The refusal of a node that has not said it yet is better than no producer.
+        let Some(admission) = self.view.admission(member.peer.id) else { return is_in_reach };
+        let client = self.as_seen_by(member, asker.address);
+        is_in_reach
+            && (asker.has_certificate || admission.serves(client, asker.has_token, asker.gate.trusted()))
+    }
+
+    /// Where a client of this node would be for another member.
+    fn as_seen_by(&self, member: &Member, client: ClientAddress) -> ClientAddress {
+        let Some(me) = self.view.member(self.view.me()).filter(|me| me.peer.id != member.peer.id) else {
+            return client;
+        };
+        let (own_ip, its_ip) = (me.peer.gossip.ip().to_canonical(), member.peer.gossip.ip().to_canonical());
+        let is_on_this_host = its_ip.is_loopback() || self.here.contains(&its_ip);
+        match (client.is_own_host, is_on_this_host) {
+            (true, true) => client,
+            // It leaves this host as the node's own packets do.
+            (true, false) => ClientAddress { ip: own_ip, is_own_host: false },
+            (false, _) => ClientAddress { is_own_host: client.ip == its_ip, ..client },
+        }
     }
 
     /// The name or address under which `client` should reach a node.

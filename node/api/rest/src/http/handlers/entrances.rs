@@ -9,7 +9,7 @@ use bruit_http::reply::{self, Answer};
 use bruit_wire::lookup::{Entrance, Entrances, NamedEntrance, NamedEntrances, Reached};
 use http::{header::HOST, uri::Authority};
 
-use super::directory::Directory;
+use super::directory::{Asker, Directory};
 use crate::http::call::Call;
 
 /// Most other nodes in an answer.
@@ -21,7 +21,7 @@ const NEAR_MAX: usize = 4;
 pub(crate) async fn entrances(call: Call) -> Answer {
     let Call { state, query, .. } = &call;
     // Also where reading needs none: this is how a client learns at its start that its token is wrong.
-    if let Some(guard) = state.front.guard().filter(|guard| guard.is_enforced()) {
+    if let Some(guard) = state.front.guard().filter(|_| !call.is_open()) {
         guard.grant_of_bearer(&call.request).await.transpose()?;
     }
     let node_id = Some(state.mesh.view().me().to_string());
@@ -47,7 +47,7 @@ pub(crate) async fn entrances(call: Call) -> Answer {
             node.entrance.http_port = state.config.broadcast_http_port.unwrap_or(state.ports.http);
         }
     }
-    let chosen = choose(&call, &known);
+    let chosen = choose(&call, &known, &Asker::of(&call).await);
     // Gossip does not carry the ports for HTTPS.
     let asked =
         Vec::from_iter(chosen.iter().map(|(member, _)| member.peer.id).filter(|_| query.flag("tls", false)));
@@ -97,13 +97,13 @@ fn how_reached(call: &Call, (member, about): (&Member, &About), own: &Entrance) 
 }
 
 /// Draw the nodes by lot, so that the clients of a failed one spread over the others.
-fn choose<'a>(call: &Call, known: &'a Directory) -> Vec<(&'a Member, &'a About)> {
+fn choose<'a>(call: &Call, known: &'a Directory, asker: &Asker<'_>) -> Vec<(&'a Member, &'a About)> {
     let view = known.view();
     let serves_others = |&(member, about): &(&Member, &About)| {
         let has_ports = about.tcp_port != Sockets::NO_PORT && about.http_port != 0;
         let stays = !about.draining && view.storage(member.peer.id).is_none_or(|disk| !disk.is_transient);
         let is_node = member.peer.id != view.me() && about.registered_from.is_none();
-        is_node && has_ports && stays && known.is_open_to((member, about), call.client())
+        is_node && has_ports && stays && known.serves((member, about), asker)
     };
     let mut nodes = Vec::from_iter(known.live().filter(serves_others));
     nodes.sort_by_cached_key(|_| call.state.env.random::<4>());

@@ -67,7 +67,7 @@ fn fallback(call: &Call, selection: &Selection) -> Result<Option<Selection>, Str
 
 /// What the client's token allows, if that limits it.
 fn rights(call: &Call) -> Option<&Grant> {
-    call.grant().filter(|_| !call.state.is_open())
+    call.grant().filter(|_| !call.is_open())
 }
 
 /// Leave out the channels of which the client may know nothing.

@@ -80,7 +80,7 @@ fn binding_filter(
     let Some(channel) = &target.channel else {
         return call.require(|reader| reader.check_topic(topic)).map(|()| None);
     };
-    let Some(grant) = call.grant().filter(|_| !call.state.is_open()) else { return Ok(None) };
+    let Some(grant) = call.grant().filter(|_| !call.is_open()) else { return Ok(None) };
     let among = if state == Some(MessageState::Done) { Among::Done } else { Among::Unfinished };
     let policies = &call.state.broker.policies();
     Ok(Reader { grant, policies }.filter_of(topic, channel.as_str(), among).map(|it| it.value.clone()))

@@ -12,14 +12,14 @@ use bruit_wire::{ChannelName, TopicName};
 use http::StatusCode;
 use serde::Serialize;
 
-use super::directory::Directory;
+use super::directory::{Asker, Directory};
 use crate::http::{
     call::Call,
     document::{document, item},
 };
 
-/// `GET /lookup?topic=`: the channels, and the nodes to connect to. A known topic that no node holds has no
-/// producers; an unknown topic is not found.
+/// `GET /lookup?topic=&relay=`: the channels, and the nodes to connect to. A known topic that no node holds has no
+/// producers; an unknown topic is not found. `relay=false` is for a client to which one node cannot stand in for another.
 pub(crate) async fn lookup(call: Call) -> Answer {
     let topic = call.query.required("topic")?;
     let known = Directory::now(&call.state).await;
@@ -40,13 +40,18 @@ pub(crate) async fn lookup(call: Call) -> Answer {
         nodes.extend(known.live().find(|(_, about)| has_port(about) && about.registered_from.is_none()));
     }
     nodes.retain(|(_, about)| has_port(about));
-    // The same goes for a port on loopback. Without a node that can relay, a proxy in front of that port is the only hope.
-    let is_open = |node: &(&Member, &About)| known.is_open_to(*node, client);
-    if call.state.config.relay == Relay::Auto && !nodes.iter().all(is_open) {
+    // The same goes for a port on loopback, and for a node that would refuse the asker. If no node can relay, all stay: a proxy may
+    // stand in front of that port, and a refusal says what to do.
+    let asker = Asker::of(&call).await;
+    let is_open = |node: &(&Member, &About)| known.serves(*node, &asker);
+    let takes_relay = call.state.config.relay == Relay::Auto && call.query.flag("relay", true);
+    if takes_relay && !nodes.iter().all(is_open) {
         let relays =
             |node: &(&Member, &About)| is_open(node) && has_port(node.1) && node.1.registered_from.is_none();
         if !nodes.iter().any(relays) {
-            nodes.extend(known.live().find(relays));
+            nodes.extend(
+                known.live().filter(relays).min_by_key(|(member, _)| member.peer.id != known.view().me()),
+            );
         }
         if nodes.iter().any(relays) {
             nodes.retain(is_open);

@@ -144,7 +144,7 @@ fn source(call: &Call) -> Source<'static> {
 }
 
 fn viewer(call: &Call) -> Viewer<'_> {
-    Viewer { grant: call.grant(), is_open: call.state.is_open(), is_team: call.team().is_some() }
+    Viewer { grant: call.grant(), is_open: call.is_open(), is_team: call.team().is_some() }
 }
 
 /// `POST /policies/set?pattern=&key=&value=&by=`

@@ -14,7 +14,7 @@ use crate::http::call::Call;
 
 /// Check a change of a policy, as it was typed. One that is unset has no value.
 pub(super) fn check(call: &Call, pattern: &str, key: &str, value: Option<&str>) -> Result<(), ApiError> {
-    let Some(team) = call.grant().filter(|grant| !call.state.is_open() && !grant.may(Scope::Admin)) else {
+    let Some(team) = call.grant().filter(|grant| !call.is_open() && !grant.may(Scope::Admin)) else {
         return Ok(());
     };
     let written =

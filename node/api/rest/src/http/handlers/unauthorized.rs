@@ -1,7 +1,7 @@
-//! `/mesh/unauthorized`: the clients that each node would refuse if tokens were not optional.
+//! `/mesh/unauthorized`: the clients that each node would refuse without its `--trust`.
 
 use axum::response::Response;
-use bruit_access::auth::{HttpGuard, Optional, Tolerated};
+use bruit_access::auth::Tolerated;
 use bruit_broker::millis;
 use bruit_cluster::ask::NORMAL;
 use bruit_config::Role;
@@ -15,6 +15,7 @@ use crate::http::call::Call;
 pub enum Checking {
     /// It does not look at them, so it cannot say who has none.
     Off,
+    /// It trusts some addresses, and lists who uses that.
     Optional,
     Required,
 }
@@ -33,16 +34,15 @@ pub struct Unauthorized {
 
 /// `GET /mesh/unauthorized`
 pub(crate) async fn unauthorized(call: Call) -> Response {
-    let (state, auth) = (&call.state, &call.state.config.auth);
-    let checking = |is_on, is_optional| match (is_on, is_optional) {
-        (false, _) => Checking::Off,
-        (true, true) => Checking::Optional,
-        (true, false) => Checking::Required,
+    let state = &call.state;
+    let checking = match (&state.auth, state.gate.trusted().is_empty()) {
+        (None, _) => Checking::Off,
+        (Some(_), false) => Checking::Optional,
+        (Some(_), true) => Checking::Required,
     };
-    let tcp = checking(auth.is_enabled(), auth.optional == Optional::All);
     let mine = Unauthorized {
-        tcp: (state.config.role == Role::Node).then_some(tcp),
-        http: checking(auth.http != HttpGuard::Off, auth.optional != Optional::Off),
+        tcp: (state.config.role == Role::Node).then_some(checking),
+        http: checking,
         uptime_ms: millis(state.started_at.elapsed()),
         tolerated: state.auth.as_ref().map(|auth| auth.tolerated()).unwrap_or_default(),
     };

@@ -136,8 +136,8 @@ pub(in crate::http) async fn data(call: Call) -> Answer {
         name: call.grant().map(|grant| grant.identity.clone()).unwrap_or_default(),
         known: call.grant().is_some(),
         reads_only: call.grant().is_some_and(|it| it.authorizations.is_empty() && !it.may(Scope::Admin)),
-        open: state.is_open(),
-        admin: state.is_open() || call.grant().is_some_and(|grant| grant.may(Scope::Admin)),
+        open: call.is_open(),
+        admin: call.is_open() || call.grant().is_some_and(|grant| grant.may(Scope::Admin)),
     };
     let (host, cluster) = (&state.config.hostname, &state.config.mesh.cluster_name);
     Ok(reply::json(&Screen {

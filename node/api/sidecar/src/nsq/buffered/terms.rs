@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bruit_access::gate::{Credentials, Gate};
 use bruit_broker::{Location, millis};
 use bruit_client::{connection::Introduction, nodes::Nodes};
 use bruit_clients::{ServerFacts, Session};
@@ -99,16 +100,20 @@ impl KnownTerms {
             deflate: false,
             ..of_buffer.clone()
         };
-        let mut session = Session::new(Arc::new(ServerFacts {
-            limits,
-            version: NSQ_VERSION,
-            location: Location::default(),
-            acceptor: None,
-            threads: None,
-            tls_required: false,
-            auth: None,
-            mesh: None,
-        }));
+        let mut session = Session::new(
+            Arc::new(ServerFacts {
+                limits,
+                version: NSQ_VERSION,
+                location: Location::default(),
+                acceptor: None,
+                threads: None,
+                tls_required: false,
+                auth: None,
+                gate: Arc::new(Gate::new("this sidecar", None, Credentials::None)),
+                mesh: None,
+            }),
+            true,
+        );
         // The node checks it.
         session.rules.max_rdy_count = u64::MAX;
         session

@@ -8,17 +8,36 @@ use bruit_layers::{
     TlsAcceptor,
     certificates::{CertificateStatus, FlagFile, verifier},
 };
-use bruit_node::{Config, Options};
+use bruit_node::{Config, MeshError, Options};
 use bruit_wire::{
     decode_text,
     human::{counted, span},
 };
 use tokio::runtime::Handle;
 
-/// Print a line for each flag with a file.
-pub(super) async fn run(config: &Config, options: &Options) -> anyhow::Result<ExitCode> {
-    let env = &real::env(Handle::current(), Handle::current());
-    let (mut verdicts, mut warnings) = (Vec::new(), Vec::new());
+use crate::settings::{Inspected, Origin, Resolved, Settings, SettingsError};
+
+/// Print a line for each flag with a file, and for each kind of client that is refused by default. Then fail with the `problems`.
+pub(super) async fn run(Inspected { resolved, mut problems }: Inspected) -> anyhow::Result<ExitCode> {
+    let Resolved { settings, options } = &resolved;
+    let (config, env) = (&settings.config, &real::env(Handle::current(), Handle::current()));
+    for warning in &settings.warnings {
+        remark!("bruit: {warning}");
+    }
+
+    let (mut verdicts, mut warnings) = (Vec::new(), refusals(settings));
+    if config.has_gossip_to_guard() && !bruit_cluster::keys::are_saved(env, &config.data_path).await {
+        let is_in_mesh =
+            config.mesh.has_seeds() || !bruit_cluster::has_had_no_peer(env, &config.data_path).await;
+        if config.mesh.has_seeds() && config.auth.is_enabled() {
+            problems.push(MeshError::TokensWithoutSecret.to_string());
+        } else if is_in_mesh {
+            warnings.push(
+                "without a secret, this node stays out of its mesh: give all nodes --cluster-secret-file"
+                    .to_owned(),
+            );
+        }
+    }
     if let Some(path) = &config.auth.tokens_file {
         verdicts.push(tokens(path, config, options, env, &mut warnings).await);
     }
@@ -34,7 +53,7 @@ pub(super) async fn run(config: &Config, options: &Options) -> anyhow::Result<Ex
         let valid = bruit_cluster::check_certificates(pki, env).await;
         verdicts.push(valid.map(|status| describe(status, env)).map_err(Into::into));
     }
-    if verdicts.is_empty() {
+    if verdicts.is_empty() && problems.is_empty() {
         verdicts.push(Ok("the settings, which name no tokens or certificates".to_owned()));
     }
 
@@ -48,7 +67,32 @@ pub(super) async fn run(config: &Config, options: &Options) -> anyhow::Result<Ex
     for warning in warnings {
         writeln!(out, "warn   {warning}")?;
     }
+    if !problems.is_empty() {
+        return Err(SettingsError(problems).into());
+    }
     Ok(if verdicts.iter().all(Result::is_ok) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// The clients that the defaults refuse, although the settings let them reach the node. Only the operator knows if there are any.
+fn refusals(Settings { config, rows, .. }: &Settings) -> Vec<String> {
+    let is_written = |name| rows.iter().any(|row| row.name == name && row.origin != Origin::Default);
+    let has_only_tokens = config.auth.is_enabled() && config.auth.trust.is_none();
+    let refusals = [
+        (
+            config.refuses_other_hosts_by_default(),
+            "clients on other hosts are refused: name them in --trust, or write --trust localhost if there are none",
+        ),
+        (
+            has_only_tokens && !is_written("http-auth"),
+            "HTTP, SQS, lookups and /metrics need a token too: name in --trust the hosts whose clients have none, or write \
+             --http-auth all if there are none",
+        ),
+        (
+            has_only_tokens && config.classic.listen.is_some(),
+            "no nsqd can register, since that shows no token: name their hosts in --trust",
+        ),
+    ];
+    refusals.into_iter().filter(|(applies, _)| *applies).map(|(_, says)| says.to_owned()).collect()
 }
 
 async fn tokens(

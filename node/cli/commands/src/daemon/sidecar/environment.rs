@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, ffi::OsString};
 use bruit_client::node_address;
 use bruit_fetch::{HttpServer, Proxy};
 
-use crate::{settings::PushEntries, text::plain};
+use crate::{daemon::trust::VARIABLE as TRUST, settings::PushEntries, text::plain};
 
 const PREFIX: &str = "BRUIT_";
 const NODE: &str = "BRUIT_NODE";
@@ -85,6 +85,7 @@ impl Environment {
 
     fn why_ignored(&self, name: &str, given: GivenFlags) -> Option<&'static str> {
         match name {
+            TRUST => None,
             NODE => given.node.then_some("--node overrides it"),
             PROXY => given.proxy.then_some("--proxy overrides it"),
             PUSH => given.push.then_some("--push overrides it"),
@@ -93,7 +94,7 @@ impl Environment {
                 None
             }
             _ => Some(
-                "a sidecar reads only BRUIT_NODE, BRUIT_PROXY, BRUIT_PUSH and BRUIT_TOKEN. Use a flag of `bruit sidecar --help`, \
+                "a sidecar reads only BRUIT_NODE, BRUIT_PROXY, BRUIT_PUSH, BRUIT_TOKEN and BRUIT_TRUST. Use a flag of `bruit sidecar --help`, \
                  which the systemd unit takes in SIDECAR_FLAGS",
             ),
         }

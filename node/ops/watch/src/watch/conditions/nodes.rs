@@ -8,7 +8,7 @@ use super::{Outcome, messages::incidents};
 use crate::watch::{
     findings::{Finding, Severity},
     incidents::Class,
-    report::{Guards, LimitReached, Unreachable},
+    report::{LimitReached, Unreachable},
     snapshot::{NodeRow, Snapshot},
 };
 
@@ -225,27 +225,5 @@ pub(super) fn versions(mesh: &Snapshot, outcome: &mut Outcome) {
     if let Some(node) = odd.filter(|_| youngest.is_some()) {
         let says = format!("runs version {}, most others {usual}.", node.version);
         outcome.findings.push(node.finding(Severity::Warn, "version", says, youngest));
-    }
-}
-
-/// Any node reaches the whole mesh, so one that is open undoes the guards of all others.
-pub(super) fn guards(mesh: &Snapshot, outcome: &mut Outcome) {
-    type Way = (fn(Guards) -> Option<bool>, &'static str);
-    let ways: [Way; 3] = [
-        (|guards| guards.clients, "lets any client publish and consume"),
-        (|guards| guards.changes, "lets anybody change the mesh over HTTP"),
-        (|guards| guards.reads, "lets anybody read the mesh's stats over HTTP"),
-    ];
-    let has = |node: &NodeRow, (guard, _): &Way| node.figures.guards.and_then(guard);
-    let guarded = ways.map(|way| Some((way, mesh.answering().find(|node| has(node, &way) == Some(true))?)));
-    for node in mesh.answering() {
-        let open = guarded.iter().flatten().find(|(way, _)| has(node, way) == Some(false));
-        if let Some(((_, lets), other)) = open {
-            let says = format!("{lets}, while {} asks for a token.", other.host);
-            outcome.findings.push(node.finding(Severity::Warn, "unguarded", says, None));
-        }
-    }
-    if guarded.iter().any(Option::is_some) {
-        outcome.lacks(mesh, |node| node.figures.guards.is_none());
     }
 }
