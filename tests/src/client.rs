@@ -281,6 +281,13 @@ impl Client {
         self.expect_end();
     }
 
+    /// Expect nsqd's `text` for a client without a valid token, then what to do, and the end.
+    #[track_caller]
+    pub fn expect_no_token(&mut self, text: &str) {
+        let remedy = "127.0.0.1 needs a token, unless this node is started with --trust localhost: bruit help security";
+        self.expect_fatal(&format!("{text}. {remedy}"));
+    }
+
     /// Expect the node to close without sending another frame.
     pub fn expect_end(&mut self) {
         match self.next(TIMEOUT) {

@@ -7,12 +7,14 @@ mod tidy;
 mod access {
     mod auth_server_changes;
     mod auth_servers;
+    mod closed_mesh;
     mod http_guard;
     mod https;
     mod narrow_tokens;
     mod optional_tokens;
     mod placeholders;
     mod private_files;
+    mod refusals;
     mod rotations;
     mod scripts;
     mod service_accounts;

@@ -37,7 +37,7 @@ const FIXED: &[(&str, &str)] = &[
     ("a body from a client that must AUTH first", "session::STRANGER_BODY_MAX bytes"),
     ("a secret in AUTH", "auth::SECRET_MAX bytes"),
     ("the file of tokens", "tokens::FILE_MAX bytes"),
-    ("callers that a node lists with `--auth-optional`", "tolerated::CALLERS_MAX"),
+    ("callers that a node lists for lack of a token", "tolerated::CALLERS_MAX"),
     ("an authorisation server's response", "auth::REPLY_MAX bytes"),
     ("requests to authorisation servers at once", "server::QUESTIONS_MAX"),
     ("bodies in memory, all requests", "config::BODIES_MAX bytes"),

@@ -24,7 +24,8 @@ fn authorized(node: &Node) -> Client {
 fn refused(node: &Node, bytes: impl AsRef<[u8]>, error: &str) {
     let mut client = node.client();
     client.send(bytes);
-    client.expect_fatal(error);
+    let lacks_token = error.starts_with("E_AUTH_FIRST") || error.ends_with("no authorizations found");
+    if lacks_token { client.expect_no_token(error) } else { client.expect_fatal(error) }
 }
 
 #[test]

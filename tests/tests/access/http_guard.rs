@@ -153,7 +153,7 @@ fn without_a_guard_http_is_open_as_with_nsqd() {
     assert_eq!(guarded.ask("", "POST", "/pub?topic=orders"), 200);
     let mut client = guarded.node.client();
     client.send(command("PUB orders", b"x"));
-    client.expect_fatal("E_AUTH_FIRST AUTH required before PUB");
+    client.expect_no_token("E_AUTH_FIRST AUTH required before PUB");
 }
 
 #[test]

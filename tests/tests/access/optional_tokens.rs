@@ -17,6 +17,7 @@ use std::{
 use bruit_tests::{
     Answer, AuthServer, Mesh, Node, Options, command,
     command::{asked, bruit_with},
+    mesh::secret_file,
     wait,
 };
 use serde_json::{Value, json};
@@ -196,7 +197,8 @@ impl Drop for Closing<'_> {
 #[test]
 fn tokens_are_turned_on_under_load_and_nobody_is_refused() {
     let (_directory, _, file) = tokens();
-    let (mut mesh, shop) = (Mesh::start(2), &Shop::default());
+    let (_secret_directory, secret) = secret_file('a');
+    let (mut mesh, shop) = (Mesh::start_with(2, &Options::new().secret(&secret)), &Shop::default());
     assert_eq!(asked(&mesh[0], &["channel", "create", "orders", "billing"]).code, Some(0));
     mesh[1].wait_for_channel_name("orders", "billing");
     shop.go_to(&mesh[0]);
@@ -209,7 +211,7 @@ fn tokens_are_turned_on_under_load_and_nobody_is_refused() {
         let blind = asked(&mesh[0], &["unauthorized"]);
         assert!(blind.code == Some(4) && blind.stderr.contains("checks no tokens"), "{blind:?}");
 
-        shop.roll(&mut mesh, &[&file, "--http-auth=changes", "--auth-optional=all"]);
+        shop.roll(&mut mesh, &[&file, "--http-auth=changes", "--trust=localhost"]);
         let named = asked(&mesh[1], &["unauthorized", "-o", "table"]);
         assert_eq!(named.code, Some(5), "{named:?}");
         for words in ["PUB orders", "SUB orders billing", "POST /pub", "go-nsq/1.1.0", "no token was shown"] {
@@ -219,7 +221,7 @@ fn tokens_are_turned_on_under_load_and_nobody_is_refused() {
         shop.has_token.store(true, Relaxed);
         wait::until("all have a token", || asked(&mesh[1], &["unauthorized", "--within=1s"]).code == Some(0));
 
-        shop.roll(&mut mesh, &["--auth-optional=off"]);
+        shop.roll(&mut mesh, &["--trust="]);
         shop.stops_publishing.store(true, Relaxed);
         wait::until("every message has arrived", || {
             let received = shop.received.lock().unwrap();
@@ -231,14 +233,14 @@ fn tokens_are_turned_on_under_load_and_nobody_is_refused() {
         assert_eq!(node.http().post("/pub?topic=orders", "x").status, 401);
         let mut bare = node.client();
         bare.send("SUB orders billing\n");
-        bare.expect_fatal("E_AUTH_FIRST AUTH required before SUB");
+        bare.expect_no_token("E_AUTH_FIRST AUTH required before SUB");
     }
 }
 
 #[test]
 fn a_token_that_is_wrong_or_too_weak_is_listed_and_stops_nothing() {
     let (_directory, path, file) = tokens();
-    let node = Options::new().arg(file).arg("--http-auth=changes").arg("--auth-optional=all").start();
+    let node = Options::new().arg(file).arg("--trust=any").start();
     let with = |secret: &[u8]| {
         let mut client = node.client();
         client.send(command("AUTH", secret));
@@ -276,7 +278,7 @@ fn a_token_that_is_wrong_or_too_weak_is_listed_and_stops_nothing() {
 fn only_libraries_that_can_take_it_are_asked_and_a_silent_server_stops_nobody() {
     let server = AuthServer::start(Answer::Status(500, String::new()));
     let options = Options::new().arg(format!("--auth-http-address={}", server.address()));
-    let node = options.arg("--auth-optional=all").start();
+    let node = options.arg("--trust=localhost").start();
     for (agent, is_asked) in
         [("pynsq/0.9.1", true), ("gnsq/1.0.2", true), ("go-nsq/1.1.0", false), ("a+auth", true)]
     {
@@ -292,12 +294,21 @@ fn only_libraries_that_can_take_it_are_asked_and_a_silent_server_stops_nobody() 
 }
 
 #[test]
-fn http_can_follow_while_tcp_stays_closed() {
+fn at_a_trusted_address_a_valid_token_is_still_held_to_its_permissions() {
     let (_directory, _, file) = tokens();
-    let node = Options::new().arg(file).arg("--http-auth=all").arg("--auth-optional=http").start();
-    node.http().post_ok("/pub?topic=orders", "x");
-    assert!(listed(&node).contains(&("POST /pub: no token was shown".to_owned(), 0)));
-    let mut bare = node.client();
-    bare.send(command("PUB orders", b"x"));
-    bare.expect_fatal("E_AUTH_FIRST AUTH required before PUB");
+    let node = Options::new().arg(file).arg("--trust=localhost").start();
+    let post = |topic: &str, token: &str| {
+        let head =
+            format!("POST /pub?topic={topic} HTTP/1.0\r\nAuthorization: Bearer {token}\r\nContent-Length: 1");
+        node.http().exchange(format!("{head}\r\n\r\nx").as_bytes()).status
+    };
+    assert_eq!([post("orders", "shop"), post("other", "shop"), post("other", "typo")], [200, 403, 200]);
+    assert!(listed(&node).contains(&("POST /pub: the token is unknown, or allows nothing".to_owned(), 0)));
+
+    node.client().publish("other", "x");
+    let mut weak = node.client();
+    weak.send(command("AUTH", b"shop"));
+    assert!(weak.frame().body.starts_with(b"{"));
+    weak.send(command("PUB other", b"x"));
+    weak.expect_fatal(r#"E_UNAUTHORIZED AUTH failed for PUB on "other" """#);
 }

@@ -47,10 +47,10 @@ fn a_token_opens_what_its_entry_says() {
     assert_eq!(client.message().text(), "x");
     client.send(command("PUB other", b"x"));
     client.expect_fatal(r#"E_UNAUTHORIZED AUTH failed for PUB on "other" """#);
-    with_secret(&node, "orders-toke").expect_fatal("E_UNAUTHORIZED AUTH no authorizations found");
+    with_secret(&node, "orders-toke").expect_no_token("E_UNAUTHORIZED AUTH no authorizations found");
     let mut bare = node.client();
     bare.send("SUB orders c\n");
-    bare.expect_fatal("E_AUTH_FIRST AUTH required before SUB");
+    bare.expect_no_token("E_AUTH_FIRST AUTH required before SUB");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn a_change_is_taken_over_and_a_mistake_is_not() {
     // A client whose token has been removed may do nothing more.
     producer.send(command("PUB orders", b"x"));
     producer.expect_fatal(r#"E_UNAUTHORIZED AUTH failed for PUB on "orders" """#);
-    with_secret(&node, "orders-token").expect_fatal("E_UNAUTHORIZED AUTH no authorizations found");
+    with_secret(&node, "orders-token").expect_no_token("E_UNAUTHORIZED AUTH no authorizations found");
 
     std::fs::remove_file(&path).expect("it is there");
     wait::until("the missing file is missed", || node.log().contains("No such file"));

@@ -110,9 +110,6 @@ fn a_wrong_address_certificate_or_token_is_named() {
         ask(node.http(), "root", "GET /ui/data?clients=1&fresh=1", "", "").json()["clients"][0]["host"]
             == "pod-7"
     });
-
-    let open = bruit(&["sidecar", "--node=127.0.0.1:1", "--http-address=0.0.0.0:0"]);
-    assert!(open.code == Some(2) && open.stderr.contains("--allow-remote"), "{open:?}");
 }
 
 #[test]

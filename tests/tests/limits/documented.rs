@@ -108,7 +108,7 @@ const TESTS: &[(&str, &str)] = &[
     ("a secret in AUTH", "access::auth_servers::strangers_may_not_fill"),
     ("the file of tokens", "access::token_file::a_node_does_not_start_with_a_mistake"),
     (
-        "callers that a node lists with `--auth-optional`",
+        "callers that a node lists for lack of a token",
         "node/core/access/src/auth/tolerated.rs::a_full_list_says_so",
     ),
     ("a JWT", "access::service_accounts::an_invalid_token"),

@@ -312,20 +312,19 @@ fn an_open_node_in_a_guarded_mesh_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let tokens = directory.path().join("tokens");
     fs::write(&tokens, "[[tokens]]\ntoken = \"x\"\nscopes = [\"admin\"]\n").unwrap();
-    let guarded = impatient()
-        .arg(format!("--auth-tokens-file={}", tokens.display()))
-        .arg("--http-auth=changes")
-        .start();
+    let (_secret_directory, secret) = bruit_tests::mesh::secret_file('a');
+    let (member, tokens) = (impatient().secret(&secret), format!("--auth-tokens-file={}", tokens.display()));
+    let guarded = member.clone().arg(&tokens).arg("--http-auth=changes").start();
     doctor_says(&guarded, 0, "Nothing is wrong");
-    let mut open = impatient().join(&guarded).start();
-    doctor_says(&guarded, 5, "lets any client publish and consume, while");
+    let mut open = member.join(&guarded).arg("--trust=localhost").start();
+    doctor_says(&guarded, 5, "lets clients publish and consume by --trust localhost, while");
     wait_for_metric(&open, "guards", 1);
     open.terminate();
-    open.start_again_with(format!("--auth-tokens-file={}", tokens.display()));
-    doctor_says(&guarded, 5, "lets anybody change the mesh over HTTP, while");
-    let lenient =
-        impatient().arg(format!("--auth-tokens-file={}", tokens.display())).arg("--auth-optional=all");
-    doctor_says(&lenient.join(&guarded).start(), 5, "lets any client publish and consume, while");
+    open.start_again_with_all(&[&tokens, "--trust=any"]);
+    doctor_says(&guarded, 5, "lets anybody publish and consume, while");
+    open.terminate();
+    open.start_again_with_all(&["--trust=localhost", "--http-auth=changes"]);
+    doctor_says(&guarded, 0, "needs no token from --trust localhost");
 }
 
 #[test]

@@ -405,7 +405,7 @@ class Signatures(SqsCase):
         self.assertEqual(bodies(Queue(self.worker).receive()), ["a b+ä"])
 
     def test_optional_tokens_refuse_nobody_and_list_who_lacks_one(self):
-        node = self.guarded("--http-auth=all", "--auth-optional=all")
+        node = self.guarded("--trust=any")
         Queue(client(node), "q", {}).send("x")
         self.assertIn("No token has this access key", str(node.get("/mesh/unauthorized")))
 
