@@ -186,6 +186,7 @@ mod policies {
     mod dedupe_deploys;
     mod failing_messages;
     mod filter_and_order;
+    mod filtered_dead_letters;
     mod key_order;
     mod priority_and_fair;
     mod rate_and_concurrency;

@@ -8,6 +8,7 @@ const TOKENS: &str = r"tokens = [
 { token = 'root', scopes = ['admin'], authorizations = [{ topic = '.*', permissions = ['publish', 'subscribe'] }] },
 { token = 'eu', authorizations = [{ topic = '^orders$', channels = ['^eu$'], permissions = ['subscribe'] }] },
 { token = 'dead', authorizations = [{ topic = '^orders$', channels = ['^eu\.dead$'], permissions = ['subscribe'] }] },
+{ token = 'long', authorizations = [{ topic = '^orders$', channels = ['^c{50}-184a09fd\.dead$'], permissions = ['subscribe'] }] },
 { token = 'later', authorizations = [{ topic = '^orders$', channels = ['^asia-'], permissions = ['subscribe'] }] },
 { token = 'billing', authorizations = [{ topic = '^orders$', channels = ['^billing$'], permissions = ['subscribe'] }] },
 { token = 'all', authorizations = [{ topic = '^orders$', permissions = ['subscribe'] }] },
@@ -134,6 +135,26 @@ fn such_a_token_sees_its_channel_through_the_filter() {
         200
     );
     expect_filtered("eu", "channel=eu&state=done");
+}
+
+#[test]
+fn its_dead_letters_have_only_what_the_filter_lets_through() {
+    let shop = Shop::start();
+    shop.set_up("/policies/set?pattern=orders/eu&key=expire&value=1ms+dead", "");
+    let shown = |query: &str| shop.ask(1, "dead", &format!("GET /messages?topic=orders&{query}")).text();
+    wait::until("the wanted message has expired", || shown("channel=eu.dead").contains("for-eu"));
+    assert!(!shown("channel=eu.dead").contains(WITHHELD));
+}
+
+#[test]
+fn a_filter_also_binds_dead_letters_whose_name_was_cut_short() {
+    let shop = Shop::start();
+    let (long, dead) = (format!("{}a", "c".repeat(63)), format!("{}-184a09fd.dead", "c".repeat(50)));
+    shop.set_up(&format!("/policies/set?pattern=orders/{long}&key=only&value=json:/country%3Dde"), "");
+    shop.set_up(&format!("/channel/create?topic=orders&channel={dead}"), "");
+    assert_eq!(shop.ask(0, "long", "GET /messages?topic=orders").status, 403);
+    let done = shop.ask(0, "long", &format!("GET /messages?topic=orders&channel={dead}&state=done")).text();
+    assert!(done.contains("for-eu") && !done.contains(WITHHELD), "{done}");
 }
 
 #[test]

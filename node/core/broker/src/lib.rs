@@ -45,7 +45,10 @@ mod worklist;
 pub use bruit_delivery::{
     Signal,
     client::{Client, ClientStats, Identity},
-    dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel, source_channel},
+    dead_letters::{
+        CHANNEL_NAME_MAX, Cause, DeadLetters, dead_letter_channel, dead_letter_name, is_dead_letter_channel,
+        source_channel,
+    },
     latency::{Sketch, quantiles},
     proximity::Location,
     queue::{

@@ -8,7 +8,7 @@ use bruit_wire::{ChannelName, TopicName};
 use siphasher::sip::SipHasher13;
 
 /// Longest name of a channel, in bytes.
-const NAME_MAX: usize = 64;
+pub const CHANNEL_NAME_MAX: usize = 64;
 
 /// Messages of a channel that are dead letters, by the cause.
 pub type DeadLetters = BTreeMap<Cause, RangeSet>;
@@ -54,18 +54,18 @@ pub fn dead_letter_channel(topic: &TopicName, channel: &ChannelName) -> Option<C
     if topic.is_ephemeral() || channel.is_ephemeral() || is_dead_letter_channel(channel) {
         return None;
     }
-    ChannelName::new(&named_after(channel.as_str())).ok()
+    ChannelName::new(&dead_letter_name(channel.as_str())).ok()
 }
 
 /// The name for the dead letters of a channel. If there is no room for the suffix, a number made from the whole name
 /// stands in place of its end.
-fn named_after(channel: &str) -> String {
+pub fn dead_letter_name(channel: &str) -> String {
     let name = format!("{channel}{DEAD_SUFFIX}");
-    if name.len() <= NAME_MAX {
+    if name.len() <= CHANNEL_NAME_MAX {
         return name;
     }
     let end = format!("-{:08x}{DEAD_SUFFIX}", SipHasher13::new().hash(channel.as_bytes()) as u32);
-    let begin = channel.get(..NAME_MAX - end.len()).unwrap_or_default();
+    let begin = channel.get(..CHANNEL_NAME_MAX - end.len()).unwrap_or_default();
     format!("{begin}{end}")
 }
 
@@ -76,9 +76,9 @@ pub fn source_channel<'a>(
     channels: impl IntoIterator<Item = &'a ChannelName>,
 ) -> Option<&'a str> {
     let begin = dead_channel.as_str().strip_suffix(DEAD_SUFFIX).filter(|begin| !begin.is_empty())?;
-    let is_full = dead_channel.as_str().len() == NAME_MAX;
+    let is_full = dead_channel.as_str().len() == CHANNEL_NAME_MAX;
     let mut long = channels.into_iter().filter(|channel| is_full && channel.as_str().len() > begin.len());
-    let found = long.find(|channel| named_after(channel.as_str()) == dead_channel.as_str());
+    let found = long.find(|channel| dead_letter_name(channel.as_str()) == dead_channel.as_str());
     Some(found.map_or(begin, |channel| channel.as_str()))
 }
 

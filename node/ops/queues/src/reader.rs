@@ -9,7 +9,7 @@
 //! **Invariant:** the answers go by the patterns of tokens and policies, and not by the channels that exist or that a node has heard of.
 
 use bruit_access::auth::lacks;
-use bruit_broker::{Policies, Policy};
+use bruit_broker::{CHANNEL_NAME_MAX, Policies, Policy, dead_letter_name};
 use bruit_wire::auth::{DEAD_SUFFIX, Grant, Scope};
 
 /// A token, and the policies by which it is judged. A topic or channel may be a pattern with `*`. Errors say what the token lacks.
@@ -48,12 +48,14 @@ impl<'a> Reader<'a> {
 
     /// The policy `only` that keeps some of these messages from it, in a channel that it may consume.
     pub fn filter_of(self, topic: &str, channel: &str, among: Among) -> Option<&'a Policy> {
-        self.confining(topic)?;
+        let confining = self.confining(topic)?;
         let filters = self.policies.filters(topic);
         let of = |channel| filters.iter().copied().find(|it| it.is_about(topic, Some(channel)));
         // A channel of dead letters is done with the whole topic, apart from those that it holds.
         let source = channel.strip_suffix(DEAD_SUFFIX).filter(|_| among == Among::Done);
-        of(channel).or_else(|| of(source?))
+        // The longest name may have lost the end of its source's, which a filter's pattern would match.
+        let may_be_cut = channel.len() == CHANNEL_NAME_MAX;
+        of(channel).or_else(|| of(source?).or(may_be_cut.then_some(confining)))
     }
 
     /// Fail if a replay or redrive into this channel could bring it what a filter withholds: dead letters pass none.
@@ -92,10 +94,10 @@ impl<'a> Reader<'a> {
             return None;
         }
         filters.into_iter().find(|filter| {
-            filter
-                .pattern
-                .split_once('/')
-                .is_some_and(|(_, channels)| self.grant.may_subscribe_to_any(topic, channels))
+            filter.pattern.split_once('/').is_some_and(|(_, channels)| {
+                self.grant.may_subscribe_to_any(topic, channels)
+                    || self.grant.may_subscribe(topic, &dead_letter_name(channels))
+            })
         })
     }
 }

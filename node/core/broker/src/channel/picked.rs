@@ -7,7 +7,7 @@ use std::{
 
 use bruit_delivery::{
     dead_letters::{Cause, DeadLetters},
-    queue::{in_order, ranges::Pace},
+    queue::{filter::Filter, in_order, ranges::Pace},
     queued_at::{GRAIN, QueuedAt},
 };
 use bruit_journal::{
@@ -289,6 +289,38 @@ impl Channel {
     /// The messages that should be dead letters, by the cause.
     pub(crate) fn failed(&self) -> DeadLetters {
         self.state.lock().queue.failed.by_cause()
+    }
+
+    /// Its filter, if it has one, and the failed messages that have to pass it.
+    pub(crate) fn failed_to_filter(&self) -> Option<(Filter, RangeSet)> {
+        let queue = &self.state.lock().queue;
+        Some((queue.filter()?.clone(), queue.failed.to_filter()))
+    }
+
+    /// Take failed messages back into the channel.
+    pub(crate) fn retry_failed(&self, ranges: &RangeSet) {
+        self.change().queue.retry_failed(ranges);
+    }
+
+    /// Act on what `filter` has found among the failed messages, unless it has been replaced since. Return those that are to be
+    /// dead letters now.
+    pub(crate) fn settle_failed(
+        &self,
+        filter: &Filter,
+        wanted: &RangeSet,
+        withheld: &RangeSet,
+    ) -> DeadLetters {
+        let queue = &mut self.change().queue;
+        if queue.filter() != Some(filter) {
+            return DeadLetters::new();
+        }
+        queue.withhold_failed(withheld, self.ruling_on_dropping(queue));
+
+        // More may have failed during the read.
+        let unjudged = queue.failed.to_filter().difference(wanted);
+        let judged =
+            queue.failed.by_cause().into_iter().map(|(cause, all)| (cause, all.difference(&unjudged)));
+        judged.filter(|(_, ranges)| !ranges.is_empty()).collect()
     }
 
     /// Whether some are on their way to becoming dead letters.

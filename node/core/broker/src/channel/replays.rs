@@ -31,7 +31,9 @@ impl Channel {
         let finished = finished.difference(&state.known_replays.missed_by(their_replays));
         // A message can be in both channels there. It leaves this one only if it has left that one.
         for (cause, ranges) in dead {
-            self.remove_locked(&mut state, &ranges.intersection(&finished), Some(*cause));
+            let dead = ranges.intersection(&finished);
+            self.remove_locked(&mut state, &dead, Some(*cause));
+            state.queue.failed.note_dead_elsewhere(&dead);
         }
         state.finished_elsewhere += self.remove_locked(&mut state, &without(&finished, dead), None);
     }

@@ -8,11 +8,12 @@
 //! leaves it in both, never in neither. Only one move runs at a time: two in opposite directions would each take the
 //! message for safe in the other channel, and finish it in both.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use bruit_delivery::dead_letters::{Cause, DeadLetters, dead_letter_channel};
 use bruit_env::exit::Exiting;
 use bruit_journal::{admission::Refused, ranges::RangeSet};
+use bruit_wire::nsq::MessageView;
 
 use crate::{
     channel::Channel,
@@ -25,6 +26,8 @@ use crate::{
 
 /// Pause before messages that could not be handed over are delivered again.
 const BACKOFF: Duration = Duration::from_secs(1);
+/// Most messages that a filter looks at in one round. The dead letters of other channels wait meanwhile.
+const ROUND: usize = 10_000;
 
 /// Hand messages over that have failed for the last time, until the node exits.
 pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
@@ -39,8 +42,13 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
             let Some(topic) = broker.topic_here(topic.as_str()) else { continue };
             let Some(channel) = topic.channel(name.as_str()) else { continue };
             let moving = broker.moving.lock().await;
-            let failed = channel.failed();
-            let dead_lettered = dead_letter(&broker, &topic, &channel, &failed).await;
+            let (dead_lettered, failed) = match filter_failed(&topic, &channel).await {
+                Ok(failed) => (dead_letter(&broker, &topic, &channel, &failed).await, failed),
+                Err(error) => {
+                    let why = format!("its filter cannot read them: {error}");
+                    (Err(Refused::Failed(why.into())), DeadLetters::new())
+                }
+            };
             drop(moving);
             if let Err(why) = &dead_lettered {
                 tracing::warn!(
@@ -54,13 +62,43 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
     }
 }
 
+/// The failed messages that are to be dead letters now: never one that the channel's filter withholds. That looks at a message
+/// before a delivery, but a message can fail without one, as when it expires. Some may be left for the next round.
+async fn filter_failed(topic: &Topic, channel: &Channel) -> io::Result<DeadLetters> {
+    let Some((filter, mut unread)) = channel.failed_to_filter() else { return Ok(channel.failed()) };
+
+    let (mut wanted, mut withheld) = (RangeSet::default(), RangeSet::default());
+    let (all, mut count, mut end) = (Selector::default(), 0, 0);
+    let search = topic.search(&unread, &all, ROUND, |sequence, frame| {
+        let content = MessageView::parse_frame(&frame).map(|it| it.content()).unwrap_or_default();
+        let kind = if filter.withholds(&frame, content) { &mut withheld } else { &mut wanted };
+        (count, end) = (count + 1, sequence + 1);
+        kind.insert(sequence, end);
+        count < ROUND
+    });
+    let searched = search.await;
+    if searched.as_ref().is_ok_and(|rest| rest.is_some() || count == ROUND) {
+        unread.remove(end, u64::MAX);
+    }
+
+    // What cannot be read is neither wanted nor withheld. It goes back, and waits for a repair if it is damaged.
+    let unread = unread.difference(&wanted).difference(&withheld);
+    if !unread.is_empty() {
+        channel.retry_failed(&unread);
+        searched?;
+        channel.pass_damaged(&unread).await?;
+    }
+    Ok(channel.settle_failed(&filter, &wanted, &withheld))
+}
+
 async fn dead_letter(
     broker: &Broker,
     topic: &Arc<Topic>,
     channel: &Arc<Channel>,
     failed: &DeadLetters,
 ) -> Result<u64, Refused> {
-    let Some(name) = dead_letter_channel(topic.name(), channel.name()) else { return Ok(0) };
+    let name = dead_letter_channel(topic.name(), channel.name());
+    let Some(name) = name.filter(|_| !failed.is_empty()) else { return Ok(0) };
     let dead_channel = topic.channel_or_create(&name)?;
     if topic.key().is_replica() {
         // An absent node has left them. Whoever looks for its dead letters finds them by this node's own topic.
@@ -149,7 +187,7 @@ impl Broker {
         wanted: &Selector,
         rate: u64,
         dry: bool,
-    ) -> std::io::Result<Picked> {
+    ) -> io::Result<Picked> {
         let (ranges, next_ms) = topic.select(wanted).await?;
         let _moving = self.moving.lock().await;
         let ranges = from.idle(&ranges);
@@ -158,9 +196,7 @@ impl Broker {
         } else {
             // Other nodes may know only that the channel was done with them.
             topic.note_redeliveries(to);
-            self.hand_over(from, to, &ranges, rate)
-                .await
-                .map_err(|why| std::io::Error::other(why.to_string()))?
+            self.hand_over(from, to, &ranges, rate).await.map_err(|why| io::Error::other(why.to_string()))?
         };
         Ok(Picked { messages, next_ms, ..Picked::default() })
     }

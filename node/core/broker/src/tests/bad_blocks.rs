@@ -6,6 +6,7 @@ use bruit_machine::disk::{Failing, SimDisk};
 use tokio::time::{sleep, timeout};
 
 use super::{
+    dead::follow,
     failover::{OWNER, replicate},
     simulated::{MIB, body},
     *,
@@ -130,6 +131,35 @@ async fn a_disk_that_fails_reads_for_a_while_has_no_damage() {
         assert_eq!(node.broker.journal_stats().damaged_records, 0, "{failing:?}");
         node.expect(&[topic], 0..COUNT, SIZE).await;
     }
+}
+
+/// The filter wants every message, and all but the last are too many.
+const FILTERED: [(&str, &str, &str); 2] = [("t0/c", "only", "upto:| = 0"), ("t0/c", "max-depth", "1 dead")];
+
+#[tokio::test(start_paused = true)]
+async fn what_a_filter_cannot_read_is_no_dead_letter_until_it_can() {
+    let (node, disk, topic) = filled().await;
+    disk.set_faults(|faults| faults.read = Failing::Always);
+    follow(&node, &FILTERED);
+    sleep(Duration::from_secs(10)).await;
+    assert!(topic.channel("c.dead").is_none());
+
+    disk.set_faults(|faults| faults.read = Failing::Never);
+    expect(&node.consumer(&topic, "c.dead"), &[0, 1, 2, 3]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bad_block_keeps_only_its_own_message_from_a_filter() {
+    let (node, disk, topic) = filled().await;
+    let (path, offset) = spoil(&disk);
+    follow(&node, &FILTERED);
+    let dead = node.consumer(&topic, "c.dead");
+    expect(&dead, &[0, 1, 3]).await;
+    churn(&node).await;
+    assert_eq!((node.broker.unreadable_messages(), dead.channel.unfinished()), (1, 0));
+
+    assert!(disk.set_bad_block(&path, offset, false), "the segment is gone");
+    expect(&dead, &[HIT]).await;
 }
 
 #[tokio::test(start_paused = true)]

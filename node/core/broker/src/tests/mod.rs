@@ -11,6 +11,7 @@ mod dead;
 mod doubts;
 mod ephemeral;
 mod failover;
+mod filtered_dead;
 mod history;
 mod late;
 mod limits;

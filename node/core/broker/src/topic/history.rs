@@ -452,7 +452,7 @@ impl Topic {
 
     /// Call `take` with the wanted messages in `ranges`, until it returns false. Read `at_once` of them at a time. Return when
     /// the message was published at which a search that takes too long has stopped.
-    async fn search(
+    pub(crate) async fn search(
         &self,
         ranges: &RangeSet,
         wanted: &Selector,

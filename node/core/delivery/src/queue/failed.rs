@@ -12,6 +12,8 @@ pub struct Failed {
     /// Deliveries so far, and why there are no more.
     ranges: RangeMap<(u16, Cause)>,
     count: u64,
+    /// Those that are dead letters at another node already. A filter that has come since must not take them away.
+    dead_elsewhere: RangeSet,
 }
 
 impl Failed {
@@ -19,6 +21,16 @@ impl Failed {
     pub(super) fn add(&mut self, first: u64, end: u64, attempts: u16, cause: Cause) {
         self.ranges.set(first, end, (attempts, cause));
         self.count += end - first;
+    }
+
+    /// Note that these are dead letters at another node.
+    pub fn note_dead_elsewhere(&mut self, ranges: &RangeSet) {
+        self.dead_elsewhere.extend(ranges.intersection(&self.ranges.iter().collect()).iter());
+    }
+
+    /// The messages that have to pass the channel's filter before they become dead letters.
+    pub fn to_filter(&self) -> RangeSet {
+        RangeSet::from_iter(self.ranges.iter()).difference(&self.dead_elsewhere)
     }
 
     /// Number of messages.
@@ -63,6 +75,7 @@ impl Failed {
         let taken: Vec<HeldRange> = self.held().flat_map(within).collect();
         for held in &taken {
             self.ranges.remove(held.first, held.first + held.count);
+            self.dead_elsewhere.remove(held.first, held.first + held.count);
             self.count -= held.count;
         }
         taken

@@ -3,11 +3,11 @@
 
 use std::{ops::Range, sync::Arc};
 
-use bruit_journal::Span;
+use bruit_journal::{Span, ranges::RangeSet};
 use bruit_policy::{Gate, Only, Policies, standing::Ruling};
 use bruit_wire::{
     TopicKey,
-    nsq::{self, MessageView},
+    nsq::{self, Content, MessageView},
 };
 use bytes::Bytes;
 
@@ -26,11 +26,19 @@ const TURN: usize = 256 * 1024;
 /// About how many unwanted messages a channel sets aside while `only` may be out of date. Each takes memory.
 const ASIDE_MAX: usize = 50_000;
 
+/// Which messages a channel wants.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Filter {
+    only: Arc<Only>,
+    /// Whether messages may have lost their headers: they come from copies, which a node of an earlier release may have made.
+    may_lack_headers: bool,
+}
+
 /// What a channel looks for in messages.
 #[derive(Debug, Default)]
 pub struct Rules {
-    /// The messages that it wants; `None` for all.
-    only: Option<Arc<Only>>,
+    /// `None` if it wants all.
+    filter: Option<Filter>,
     /// Those that it delivers one after the other; `None` if it delivers them as they come.
     key_order: Option<KeyOrder>,
     /// Holds messages back while older ones are unfinished at other nodes. Only an ordered channel has one.
@@ -39,8 +47,6 @@ pub struct Rules {
     unwanted: Vec<u64>,
     /// Whether unwanted messages are set aside instead of finished.
     sets_aside: bool,
-    /// Whether messages may have lost their headers: they come from copies, which a node of an earlier release may have made.
-    may_lack_headers: bool,
     /// Bytes that it may still look at in this turn.
     room: usize,
 }
@@ -57,6 +63,15 @@ enum Fate {
     Stay,
 }
 
+impl Filter {
+    /// Whether the channel does not want the message in `frame`, which has this `content`.
+    pub fn withholds(&self, frame: &[u8], content: Content<'_>) -> bool {
+        // To filter such a message out might be to lose it.
+        let is_unknown = || self.only.needs_headers() && self.may_lack_headers && !nsq::has_headers(frame);
+        !self.only.fits(content) && !is_unknown()
+    }
+}
+
 impl Rules {
     /// What the policies want of a channel, if it has to look at its messages for that.
     pub fn of(policies: &Policies, topic: &TopicKey, channel: &str) -> Option<Self> {
@@ -65,21 +80,15 @@ impl Rules {
         let is_needed = only.is_some() || order.is_some();
         let gate = order.as_ref().and_then(|_| policies.gate(topic, channel));
         let key_order = order.map(KeyOrder::new);
-        is_needed.then(|| Self { only, key_order, gate, may_lack_headers, ..Self::default() })
+        let filter = only.map(|only| Filter { only, may_lack_headers });
+        is_needed.then(|| Self { filter, key_order, gate, ..Self::default() })
     }
 
     /// Decide about a message. One that the channel `has_passed` cannot stay where it is.
     fn decide(&mut self, sequence: u64, frame: &[u8], has_passed: bool) -> Fate {
         let content = MessageView::parse_frame(frame).map(|message| message.content()).unwrap_or_default();
-        // To filter such a message out might be to lose it.
-        let is_unknown =
-            |only: &Only| only.needs_headers() && self.may_lack_headers && !nsq::has_headers(frame);
-        if self.only.as_ref().is_some_and(|only| !only.fits(content) && !is_unknown(only)) {
-            if self.sets_aside {
-                self.unwanted.push(sequence);
-                return Fate::Wait;
-            }
-            return Fate::Finish;
+        if self.filter.as_ref().is_some_and(|filter| filter.withholds(frame, content)) {
+            return self.turn_down(sequence);
         }
         match self
             .key_order
@@ -94,6 +103,15 @@ impl Rules {
             }
             Turn::Stuck => Fate::Stay,
         }
+    }
+
+    /// Decide about a message that the filter withholds.
+    fn turn_down(&mut self, sequence: u64) -> Fate {
+        if self.sets_aside {
+            self.unwanted.push(sequence);
+            return Fate::Wait;
+        }
+        Fate::Finish
     }
 }
 
@@ -133,13 +151,18 @@ impl Queue {
 
     /// Whether the channel wants only some messages.
     pub fn has_filter(&self) -> bool {
-        self.rules.as_ref().is_some_and(|rules| rules.only.is_some())
+        self.filter().is_some()
+    }
+
+    /// Which messages it wants; `None` for all.
+    pub fn filter(&self) -> Option<&Filter> {
+        self.rules.as_ref()?.filter.as_ref()
     }
 
     /// Its filter, if it has one and that is not this one.
     #[doc(hidden)]
     pub fn other_filter(&self, only: Option<&Only>) -> Option<Arc<Only>> {
-        self.rules.as_ref()?.only.clone().filter(|own| Some(&**own) != only)
+        self.filter().map(|own| Arc::clone(&own.only)).filter(|own| Some(&**own) != only)
     }
 
     /// Decide what the next take does with unwanted messages. Return false if it has to wait.
@@ -152,6 +175,25 @@ impl Queue {
         let has_room = rules.unwanted.len() < ASIDE_MAX.min(self.storage.deferred_max / 2);
         rules.sets_aside = ruling != Ruling::Act && has_room;
         ruling != Ruling::Wait || has_room
+    }
+
+    /// Treat failed messages that the filter withholds as a delivery would: finish them, or set them aside. Those that have to
+    /// wait go back into the channel.
+    pub fn withhold_failed(&mut self, withheld: &RangeSet, ruling: Ruling) {
+        for held in self.failed.take(withheld) {
+            for sequence in held.first..held.first + held.count {
+                let may_go_on = self.prepare_filter(ruling);
+                match self.rules.as_mut().filter(|_| may_go_on).map(|rules| rules.turn_down(sequence)) {
+                    Some(Fate::Finish) => {
+                        self.note_filtered(sequence);
+                        self.complete(sequence);
+                        self.done_count += 1;
+                    }
+                    Some(_) => drop(self.parked.insert(sequence, held.attempts)),
+                    None => self.requeued.put(FRONT, sequence, 1, held.attempts),
+                }
+            }
+        }
     }
 
     /// Look again at the messages that were set aside.
@@ -336,11 +378,15 @@ impl Queue {
     fn apply_rules(&mut self, sequence: u64, frame: &[u8], has_passed: bool) -> Fate {
         let fate =
             self.rules.as_mut().map_or(Fate::Deliver, |rules| rules.decide(sequence, frame, has_passed));
-        self.filtered_count += u64::from(fate == Fate::Finish);
         if fate == Fate::Finish {
-            self.note_dropped(DropPolicy::Only, sequence..sequence + 1);
+            self.note_filtered(sequence);
         }
         fate
+    }
+
+    fn note_filtered(&mut self, sequence: u64) {
+        self.filtered_count += 1;
+        self.note_dropped(DropPolicy::Only, sequence..sequence + 1);
     }
 
     /// Have a message that was never delivered meet its fate.

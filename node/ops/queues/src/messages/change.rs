@@ -5,7 +5,7 @@ mod routed;
 use std::collections::BTreeMap;
 
 use bruit_access::http_client::escaped;
-use bruit_broker::{Delays, Picked};
+use bruit_broker::{Delays, Picked, Selector, is_dead_letter_channel};
 use bruit_cluster::{
     Creation,
     ask::{Answers, Request},
@@ -16,6 +16,7 @@ use bruit_wire::ChannelName;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    errors::source_of,
     reach::{MessagesError, Reach, add_earlier_releases, name_earlier_releases, unreadable},
     target::{Gone, Queue, TOPIC_WITH_RETRIES, Target, gone_for_replay, selector},
 };
@@ -257,7 +258,13 @@ async fn change_part(
     (topic, channel): &Queue,
 ) -> Result<Picked, MessagesError> {
     let Change { verb, rate, dry, .. } = *change;
-    let selector = &selector(node, topic, &change.target.selection);
+    // What a channel's filter withholds does not become its dead letter on request either.
+    let into_dead =
+        change.target.channel.clone().filter(|it| verb == Verb::Redeliver && is_dead_letter_channel(it));
+    let filter = into_dead
+        .and_then(|channel| source_of(node, &bruit_pull::Queue { topic: topic.name().clone(), channel }))
+        .and_then(|it| node.broker.policies().only(it.topic.as_str(), it.channel.as_str()));
+    let selector = &Selector { filter, ..selector(node, topic, &change.target.selection) };
     let source = change.out_of.as_ref().map(|name| topic.channel(name.as_str()));
     let picked = match (source, channel) {
         _ if verb == Verb::Promote => topic.promote_only(delays, channel.as_ref(), selector, dry).await,

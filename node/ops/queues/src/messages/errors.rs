@@ -150,7 +150,7 @@ pub(super) async fn texts_of(queues: &Queues, dead: &Queue, deaths: &[(&str, u64
 }
 
 /// The channel whose dead letters are in `dead`.
-fn source_of(node: &NodeParts, dead: &Queue) -> Option<Queue> {
+pub(super) fn source_of(node: &NodeParts, dead: &Queue) -> Option<Queue> {
     let channels = node.mesh.view().channels(dead.topic.as_str());
     let channel = ChannelName::new(source_channel(&dead.channel, &channels)?).ok()?;
     Some(Queue { topic: dead.topic.clone(), channel })
