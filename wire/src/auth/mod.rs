@@ -27,6 +27,8 @@ pub const ERRORS: &str = "bruit.errors";
 pub const EVENTS: &str = "bruit.events";
 /// Ends the name of the channel that has another one's dead letters.
 pub const DEAD_SUFFIX: &str = ".dead";
+/// How much of a channel's name is kept in that of its dead letters, if there is no room for all of it.
+const SHORTENED_START: usize = 50;
 
 /// What the owner of a secret may do with the messages of some topics.
 #[derive(Clone, Debug)]
@@ -207,8 +209,18 @@ impl Grant {
     /// Whether the owner may consume any of the channels that a pattern with `*` stands for, or their dead letters.
     pub fn may_subscribe_to_any(&self, topic: &str, channels: &str) -> bool {
         let dead = format!("{channels}{DEAD_SUFFIX}");
+        // The dead letters of a long name have only its beginning, and a hash of the rest.
+        let shortened = channels.split_once('*').map(|(start, _)| {
+            let start = start.get(..SHORTENED_START).unwrap_or(start);
+            let rest = SHORTENED_START.saturating_sub(start.len());
+            format!("^{}.{{{rest}}}-[0-9a-f]{{8}}{}$", regex::escape(start), regex::escape(DEAD_SUFFIX))
+        });
         let mut own = self.authorizations.iter().filter(|it| it.reads(topic)).flat_map(|it| &it.channels);
-        own.any(|pattern| pattern.meets(channels) || pattern.meets(&dead))
+        own.any(|pattern| {
+            pattern.meets(channels)
+                || pattern.meets(&dead)
+                || shortened.as_ref().is_some_and(|names| pattern.meets_expression(names))
+        })
     }
 
     /// Whether the owner has the permission `manage` for a channel, or else for a topic with all its channels. Both may be patterns

@@ -84,8 +84,12 @@ impl Pattern {
         if !glob.contains('*') {
             return self.matches(glob);
         }
-        let names = format!("^{}$", regex::escape(glob).replace(r"\*", ".*"));
-        have_common_name(&self.expression(), &names, "^$") != Some(false)
+        self.meets_expression(&format!("^{}$", regex::escape(glob).replace(r"\*", ".*")))
+    }
+
+    /// The same for the names that a regular expression matches.
+    pub(super) fn meets_expression(&self, names: &str) -> bool {
+        have_common_name(&self.expression(), names, "^$") != Some(false)
     }
 
     /// Whether the pattern can match only at the beginning of a name.
