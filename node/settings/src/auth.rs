@@ -30,14 +30,13 @@ pub(super) fn take_removed(texts: &mut Texts) -> Vec<String> {
     let mut problems = Vec::new();
     for setting in SETTINGS {
         let Some(given) = texts.get(setting.name) else { continue };
-        let is_off = given.text.trim().eq_ignore_ascii_case("off");
-        let remedy = match setting.name {
-            "auth-optional" if is_off => "remove it. Only --trust lets in clients without a token now",
-            "auth-optional" => {
-                "write --trust any instead, or name in --trust the hosts that have no token yet"
+        let remedy = match (setting.name, given.text.trim().to_ascii_lowercase().as_str()) {
+            ("auth-optional", "off") => "remove it. Only --trust lets in clients without a token now",
+            ("auth-optional", "http") | ("http-auth", "off") => {
+                "remove it, and name in --trust the hosts whose clients have no token. They then need none for NSQ's protocol either"
             }
-            "http-auth" if is_off => {
-                "remove it, and name in --trust the hosts whose clients have no token, or write --trust any"
+            ("auth-optional", _) => {
+                "write --trust any instead, or name in --trust the hosts that have no token yet"
             }
             _ => continue,
         };
@@ -68,6 +67,19 @@ pub(super) fn check_issuer(
         ));
     }
     Ok(())
+}
+
+/// Say so if one place's `trust` replaces that of another. Clients are locked out by an operator who has meant to add to it.
+pub(super) fn warn_of_replaced_trust(earlier: &Texts, later: &Texts, warnings: &mut Vec<String>) {
+    let Some(setting) = SETTINGS.iter().find(|setting| setting.name == "trust") else { return };
+    if let Some((earlier, later)) = earlier.get(setting.name).zip(later.get(setting.name))
+        && earlier.text != later.text
+    {
+        let (replaced, by) = (earlier.name_of(setting), later.name_of(setting));
+        warnings.push(format!(
+            "{replaced} has no effect, since {by} replaces it: write the whole list in one place"
+        ));
+    }
 }
 
 /// Say where a setting does less than it seems to.
@@ -128,6 +140,8 @@ mod tests {
         assert_eq!(both, trust(&[], &[("BRUIT_TRUST", "\"10.0.0.0/8, localhost\"\r")]));
         assert_eq!(both.unwrap().to_string(), "localhost,10.0.0.0/8");
         assert_eq!((trust(&["--trust="], &[]), trust(&[], &[("BRUIT_TRUST", "")])), (None, None));
+        let replaced = resolve(&["--trust=localhost"], &[("BRUIT_TRUST", "10.0.0.4")]).unwrap();
+        assert!(replaced.warnings.concat().starts_with("BRUIT_TRUST has no effect, since --trust"));
         assert!(resolve(&["--trust=web-1"], &[]).unwrap_err().contains("write an IP address"));
     }
 

@@ -12,6 +12,7 @@ mod environment;
 mod figures;
 mod file;
 mod form;
+mod implied;
 mod memory;
 mod mesh;
 mod persona;
@@ -27,7 +28,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bruit_config::{Config, LogFormat, Options};
+use bruit_config::{Config, Options};
 
 use self::table::{Effect, SETTINGS, Setting, Shape};
 
@@ -192,11 +193,15 @@ impl Resolved {
             Some(path) => read_file(persona, &path, &mut warnings)?,
             None => Texts::new(),
         };
-        texts.extend(variables);
+        let mut of_flags = Texts::new();
         for (name, text) in flags.texts() {
             let meant = environment::meant(name, text)
                 .map_err(|problem| SettingsError(vec![format!("--{name}: {text:?} {problem}")]))?;
-            texts.insert(name, Given { text: meant.to_owned(), origin: Origin::Flag });
+            of_flags.insert(name, Given { text: meant.to_owned(), origin: Origin::Flag });
+        }
+        for later in [variables, of_flags] {
+            auth::warn_of_replaced_trust(&texts, &later, &mut warnings);
+            texts.extend(later);
         }
 
         persona.translate(&mut texts);
@@ -316,7 +321,7 @@ fn apply(
         return Err(SettingsError(problems));
     }
     config.mesh.secret = mesh::choose_secret(secrets)?;
-    settle(&mut config, texts, warnings);
+    implied::settle(&mut config, texts, warnings);
     tls::settle(&mut config.tls, texts, warnings);
     mesh::settle(&mut config.mesh, |name| texts.contains_key(name));
     auth::warn(&config, texts, warnings);
@@ -325,53 +330,6 @@ fn apply(
     // A port that the user names is the only one to use.
     config.mesh.any_port &= !texts.contains_key("gossip-address") && !texts.contains_key("mesh-address");
     Ok((config, options))
-}
-
-/// Apply the settings that follow from others.
-fn settle(config: &mut Config, texts: &Texts, warnings: &mut Vec<String>) {
-    let names = [
-        ("the name of this host", &mut config.hostname),
-        ("topology-region", &mut config.topology_region),
-        ("topology-zone", &mut config.topology_zone),
-    ];
-    // Other nodes drop all that a node says of itself if one of its texts has a control character.
-    for (name, text) in names.into_iter().filter(|(_, text)| text.contains(char::is_control)) {
-        let printable = text.replace(char::is_control, "");
-        warnings.push(format!("{name} is {text:?}, which is taken as {printable:?}"));
-        *text = printable;
-    }
-    if config.max_memory > 0 {
-        memory::fit(config, config.max_memory, |name| texts.contains_key(name));
-    }
-    let limits = &mut config.limits;
-    // Before nsqd had a flag for the longest DPUB delay, the longest REQ delay limited both.
-    if texts.contains_key("max-req-timeout") && !texts.contains_key("max-defer-timeout") {
-        limits.max_defer_timeout = limits.max_req_timeout;
-    }
-    // nsqd, too, starts with a longest time-out below the usual one.
-    if limits.max_msg_timeout < limits.msg_timeout {
-        if texts.contains_key("msg-timeout") {
-            warnings.push("msg-timeout is above max-msg-timeout, which is taken for both".to_owned());
-        }
-        limits.msg_timeout = limits.max_msg_timeout;
-    }
-    // Otherwise an ordinary restart would retire the node for good.
-    if config.drain_on_stop && !texts.contains_key("remember-drain") {
-        config.remember_drain = false;
-    }
-    warnings.extend(texts.get("policy").into_iter().flat_map(|given| policies::doubts(&given.text)));
-    if config.log.format == LogFormat::Json && texts.contains_key("log-prefix") {
-        warnings.push("log-prefix has no effect with --log-format json".to_owned());
-    }
-    // With nsqd, 0 is the idiom for keeping everything on disk, which bruit does anyway.
-    if limits.mem_queue_size == 0 {
-        limits.mem_queue_size = 1;
-        warnings.push(
-            "mem-queue-size 0 is taken as 1: it limits only #ephemeral topics and channels, all others are on \
-             disk"
-                .to_owned(),
-        );
-    }
 }
 
 fn rows(config: &Config, options: &Options, texts: &Texts) -> Vec<Row> {
@@ -487,7 +445,8 @@ mod tests {
 
     #[test]
     fn every_setting_shows_a_value_that_it_reads_again() {
-        let shown = resolve(&[], &[]).unwrap();
+        // `--http-auth` may be written only beside tokens.
+        let shown = resolve(&["--auth-tokens-file=tokens.toml"], &[]).unwrap();
         let flags: Vec<String> =
             shown.rows.iter().map(|row| format!("--{}={}", row.name, row.value)).collect();
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
@@ -598,7 +557,7 @@ mod tests {
     #[test]
     fn a_prefix_is_for_text_and_not_for_json() {
         let settings = resolve(&["--log-format=json", "--log-prefix=x"], &[]).unwrap();
-        assert_eq!(settings.config.log.format, LogFormat::Json);
+        assert_eq!(settings.config.log.format, bruit_config::LogFormat::Json);
         assert_eq!(settings.warnings, ["log-prefix has no effect with --log-format json"]);
         refusal(&["--log-format=xml"], "--log-format: \"xml\" is not known here: write text or json");
     }
