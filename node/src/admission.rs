@@ -4,7 +4,7 @@
 //! may restart while they are away, with their messages on its disk, so it keeps their names in a file:
 //!
 //! ```text
-//! trust=unset                      0.7.0 or earlier has served other hosts from this directory, and nobody has set --trust since
+//! trust=unset                      0.7.0 or earlier has used this directory, open to other hosts, and nobody has set --trust since
 //! tokens=0011223344556677 web-1    a member that requires tokens
 //! ```
 //!
@@ -12,7 +12,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use bruit_access::gate::{Credentials, Gate};
+use bruit_access::gate::{Credentials, Gate, Server};
 use bruit_cluster::{MeshError, MeshHandle, ask::NodeName, has_had_no_peer, keys};
 use bruit_config::Config;
 use bruit_env::{Env, exit::Exiting};
@@ -76,7 +76,7 @@ impl Gatekeeper {
         let bytes = bytes.map_err(|error| DataError::Unusable { path: dir.join(FILE), error })?;
         let on_disk = bytes.map(|bytes| Saved::parse(&String::from_utf8_lossy(&bytes)));
 
-        let gate = Arc::new(Gate::new("this node", config.auth.trust.clone(), config.credentials()));
+        let gate = Arc::new(Gate::new(Server::Node, config.auth.trust.clone(), config.credentials()));
         let is_upgraded = data.previous_generation.is_some();
         let mut state = on_disk.clone().unwrap_or(Saved { is_trust_unset: is_upgraded, ..Saved::default() });
         state.is_trust_unset &= config.refuses_other_hosts_by_default();
@@ -89,7 +89,7 @@ impl Gatekeeper {
         let mut keeper = Self { gate, unprepared: Vec::new(), state, on_disk, env: env.clone(), dir };
         if keeper.state.is_trust_unset {
             keeper.note_unprepared(
-                "has served other hosts before its upgrade, and now refuses them. Name them in --trust, or write --trust localhost \
+                "was open to other hosts before its upgrade, and now refuses them. Name them in --trust, or write --trust localhost \
                  if there are none",
             );
         } else if config.refuses_other_hosts_by_default() {

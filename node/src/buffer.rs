@@ -107,7 +107,7 @@ fn config(dir: &Path, size: u64, body_max: usize) -> Config {
     };
     config.mesh.gossip_address = None;
     // It has no port. The sidecar has checked whoever gets here.
-    config.auth.trust = Some(crate::Trusted::ANY);
+    config.auth.trust = Some(bruit_wire::trust::Trusted::ANY);
     (config.copies.copies, config.copies.synced) = (1, 1);
 
     config.journal.segment_size = 16 << 20;

@@ -251,10 +251,7 @@ pub(crate) async fn start(
     let mut data = data::open(&env, &config.data_path).await?;
     let mut gatekeeper = Gatekeeper::open(&config, &env, &data).await?;
     let ((exit, exiting), (mesh_exit, mesh_exiting)) = (exit::channel(), exit::channel());
-    let auth_options = options.auth(Some(config.data_path.clone()));
-    let auth =
-        Auth::open_with(&config.auth, &auth_options, config.tls.root_ca.as_deref(), &env, exiting.clone())
-            .await?;
+    let auth = open_auth(&config, options, &env, &exiting).await?;
     let (tcp, tcp_address) = listen_to_clients(&config, &env, clients).await?;
     let acceptor = TlsAcceptor::open(&config.tls, &env).await?;
     let http = http::Listeners::bind(&config, &env, acceptor.as_ref()).await?;
@@ -349,6 +346,17 @@ pub(crate) async fn start(
         app: peers,
     };
     Ok((node, says))
+}
+
+/// Open what checks tokens, if the node has any.
+async fn open_auth(
+    config: &Config,
+    options: &Options,
+    env: &Env,
+    exiting: &Exiting,
+) -> Result<Option<Arc<Auth>>, RunError> {
+    let options = options.auth(Some(config.data_path.clone()));
+    Ok(Auth::open_with(&config.auth, &options, config.tls.root_ca.as_deref(), env, exiting.clone()).await?)
 }
 
 /// Serve NSQ's clients until the node exits. Their port stays open while the result is kept.

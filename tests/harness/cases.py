@@ -63,6 +63,8 @@ class Case(unittest.TestCase):
                 self.send_response(status)
                 if status // 100 == 3:
                     self.send_header("Location", content)
+                else:
+                    self.send_header("Content-Type", "application/json; charset=utf-8")
                 body = json.dumps(content).encode()
                 if tls:
                     # Python closes without TLS's goodbye, so the end of the stream cannot mark that of the body.

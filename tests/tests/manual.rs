@@ -211,6 +211,7 @@ fn every_metric_is_listed_with_what_it_means() {
     fs::write(&tokens, "[[tokens]]\ntoken = \"x\"\nscopes = [\"admin\"]\n").expect("a file can be written");
     let node = Options::new()
         .arg(format!("--auth-tokens-file={}", tokens.display()))
+        .arg("--trust=localhost")
         .arg("--e2e-processing-latency-percentile=0.99")
         .start();
     node.http().post_ok("/topic/create?topic=t", "");

@@ -11,6 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub const CODE_HEADER: &str = "x-bruit-error";
 pub const INDEX_HEADER: &str = "x-bruit-error-index";
 pub const LIMIT_HEADER: &str = "x-bruit-error-limit";
+/// How the sentence of [`Code::Untrusted`] begins, by which it is known where there are no headers.
+pub const UNTRUSTED: &str = "untrusted client";
 /// How clients up to 0.5.0 learn of [`Code::Full`]. Its only value is `full`.
 pub const FULL_HEADER: &str = "x-bruit-refused";
 
@@ -31,6 +33,8 @@ pub enum Code {
     Unauthorized,
     /// The request is not allowed.
     Forbidden,
+    /// A server without tokens does not serve the address that the client comes from.
+    Untrusted,
     /// This port takes no such request without TLS.
     TlsRequired,
     /// The endpoint, or what the request names, does not exist.
@@ -69,10 +73,11 @@ pub enum Code {
 
 impl Code {
     /// Programs compare the names, so those never change.
-    pub const NAMES: [(Self, &str); 20] = [
+    pub const NAMES: [(Self, &str); 21] = [
         (Self::Invalid, "invalid"),
         (Self::Unauthorized, "unauthorized"),
         (Self::Forbidden, "forbidden"),
+        (Self::Untrusted, "untrusted"),
         (Self::TlsRequired, "tls_required"),
         (Self::NotFound, "not_found"),
         (Self::NodeRequired, "node_required"),

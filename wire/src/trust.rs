@@ -109,28 +109,31 @@ impl FromStr for Trusted {
             match word.to_ascii_lowercase().as_str() {
                 "localhost" => trusted.own_host = true,
                 "any" => trusted.any = true,
-                _ => trusted.networks.push(network(word).ok_or_else(|| {
-                    format!(
-                        "cannot be used: in place of {word:?}, write an IP address without a port, a network such as \
-                         10.0.0.0/24, localhost or any"
-                    )
-                })?),
+                _ => trusted.networks.push(
+                    network(word)
+                        .map_err(|remedy| format!("cannot be used: in place of {word:?}, write {remedy}"))?,
+                ),
             }
         }
         Ok(trusted)
     }
 }
 
-/// Read an address or a network. 0.0.0.0 alone is none: whoever writes it means all addresses, and would get no client.
-fn network(word: &str) -> Option<IpNet> {
+/// Read an address or a network, or say what to write.
+fn network(word: &str) -> Result<IpNet, String> {
+    // Whoever writes 0.0.0.0 means all addresses, and would get no client.
     let address = || word.parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified()).map(IpNet::from);
-    let network = word.parse::<IpNet>().ok().or_else(address)?.trunc();
-    match network.addr().to_canonical() {
-        mapped if mapped != network.addr() => {
-            IpNet::new(mapped, network.prefix_len().checked_sub(MAPPING_BITS)?).ok()
-        }
-        _ => Some(network),
+    let written = word.parse::<IpNet>().ok().or_else(address);
+    let network =
+        written.ok_or("an IP address without a port, a network such as 10.0.0.0/24, localhost or any")?;
+    // This may be a host as `ip address` prints it, or a slip such as /2 for /24. Either would let in more than was meant.
+    if network != network.trunc() {
+        return Err(format!("{} for one host, or {} for the whole network", network.addr(), network.trunc()));
     }
+
+    let mapped = network.addr().to_canonical();
+    let as_ipv4 = network.prefix_len().checked_sub(MAPPING_BITS).filter(|_| mapped != network.addr());
+    Ok(as_ipv4.and_then(|prefix_len| IpNet::new(mapped, prefix_len).ok()).unwrap_or(network))
 }
 
 impl fmt::Display for Trusted {
@@ -276,7 +279,6 @@ mod tests {
             ("10.0.0.0/24", "127.0.0.1", false),
             ("10.0.0.0/24", "::ffff:10.0.0.2", true),
             ("10.0.0.0/24", "10.0.1.2", false),
-            ("10.0.0.77/24", "10.0.0.2", true),
             ("::ffff:10.0.0.0/120", "10.0.0.2", true),
             ("::ffff:10.0.0.2", "10.0.0.2", true),
             ("10.0.0.3, 10.0.0.2", "10.0.0.2", true),
@@ -292,8 +294,19 @@ mod tests {
 
     #[test]
     fn what_is_no_address_is_named() {
-        for word in ["*", "all", "true", "0.0.0.0", "::", "web-1", "10.0.0.1:4151", "10.0.0.0/33", "10.0.0.*"]
-        {
+        for word in [
+            "*",
+            "all",
+            "true",
+            "0.0.0.0",
+            "::",
+            "web-1",
+            "10.0.0.1:4151",
+            "10.0.0.0/33",
+            "10.0.0.7/24",
+            "10.7.0.0/2",
+            "10.0.0.*",
+        ] {
             let error = format!("localhost,{word}").parse::<Trusted>().unwrap_err();
             assert!(error.contains(&format!("in place of {word:?}")), "{error}");
         }

@@ -216,7 +216,7 @@ impl Error {
 
     /// Whether a node refuses the address that this client comes from.
     pub(crate) fn is_about_host(&self) -> bool {
-        self.has_code(Code::Forbidden) && self.answer().is_some_and(Refusal::is_about_host)
+        self.has_code(Code::Untrusted)
     }
 
     /// Whether this is a response over HTTP that is no node's.

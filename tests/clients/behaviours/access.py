@@ -8,7 +8,7 @@ from behaviours import behaviour, fails, same
 from harness import Node, request
 from stage import Stage
 
-UNTRUSTED = "10.0.0.9 is another host, and this node has no tokens. Start it with --trust 10.0.0.9, or set up tokens"
+UNTRUSTED = "untrusted client 10.0.0.9: it is on another host. Start this node with --trust 10.0.0.9, or set up tokens"
 
 
 def elsewhere(address: str) -> str:

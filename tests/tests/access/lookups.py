@@ -48,7 +48,7 @@ class Lookups(Case):
         self.assertLessEqual({"from-2", "from-3"}, set(got.split()))
 
         refusal = self.call(*self.hosts[3], BRUIT, "pub", "orders", "x", "--node=10.77.0.1", code=1)
-        self.assertRegex(refusal, r"10\.77\.0\.4 is another host.*--trust 10\.77\.0\.4")
+        self.assertRegex(refusal, r"untrusted client 10\.77\.0\.4: .*--trust 10\.77\.0\.4")
 
     def test_in_a_trusted_network_any_peer_names_every_producer(self):
         self.mesh(*[["--trust=10.77.0.0/24"]] * 3)

@@ -5,14 +5,13 @@ use std::{fs, path::Path};
 use bruit_tests::{
     Node, Options,
     command::{bruit, bruit_with},
-    data_directory::copy_files,
     health::{doctor_says, wait_for},
-    tree,
+    releases::unpack,
 };
 
 /// A node on the directory that 0.7.0 has left.
 fn upgraded(directory: &Path) -> Options {
-    copy_files(&tree::root().join("tests/releases/00aabd7/data"), directory);
+    unpack("00aabd7", directory);
     Options::new().data_path(directory)
 }
 
@@ -102,7 +101,7 @@ fn a_start_with_a_removed_option_names_its_replacement() {
         &["sidecar", "--node=127.0.0.1:1", "--allow-remote"],
     ] {
         let ended = bruit(words);
-        assert!(ended.code == Some(2) && ended.stderr.contains("--trust any"), "{ended:?}");
+        assert!(ended.code == Some(2) && ended.stderr.contains("--trust"), "{ended:?}");
     }
 }
 

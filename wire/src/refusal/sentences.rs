@@ -8,7 +8,8 @@ use super::{Code, Refusal};
 use crate::parse_duration;
 
 /// How sentences without a limit begin.
-const BEGINNINGS: [(&str, Code); 13] = [
+const BEGINNINGS: [(&str, Code); 14] = [
+    (super::UNTRUSTED, Code::Untrusted),
     ("there are too many HTTP connections", Code::Busy),
     ("too many pulls are waiting", Code::Busy),
     ("other clients have yet to read large responses", Code::Busy),
@@ -50,11 +51,6 @@ impl Refusal {
         known(text)
             .or_else(|| known(text.strip_prefix("failed ")?))
             .unwrap_or_else(|| Code::of_nsq(code).unwrap_or(Code::Other).into())
-    }
-
-    /// Whether a sentence refuses the caller's address. A missing permission has the same code.
-    pub fn is_about_host(text: &str) -> bool {
-        text.contains("--trust")
     }
 
     /// A sentence without the number of its message, which means nothing outside the batch.

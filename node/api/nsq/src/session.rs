@@ -297,7 +297,11 @@ mod tests {
                 acceptor: None,
                 tls_required: false,
                 auth: None,
-                gate: Arc::new(Gate::new("this node", None, bruit_access::gate::Credentials::None)),
+                gate: Arc::new(Gate::new(
+                    bruit_access::gate::Server::Node,
+                    None,
+                    bruit_access::gate::Credentials::None,
+                )),
                 mesh: None,
             }),
             true,

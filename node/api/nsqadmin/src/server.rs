@@ -6,7 +6,7 @@ use axum::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use bruit_access::gate::{Credentials, Gate};
+use bruit_access::gate::{self as access, Credentials, Gate};
 use bruit_config::Limits;
 use bruit_env::{Env, exit::Exiting};
 use bruit_http::{
@@ -75,7 +75,7 @@ pub async fn serve(
     let listener = env.net.listen(address).await?;
     ready(listener.local_addr()?);
     let (origins, bodies) = (Origins::of(settings.hosts.clone()), Bodies::new(&Limits::default()));
-    let gate = Gate::new("this nsqadmin", settings.trust.clone(), Credentials::None);
+    let gate = Gate::new(access::Server::Nsqadmin, settings.trust.clone(), Credentials::None);
     let server =
         Arc::new(Server { settings, env: env.clone(), gate, origins, bodies, proxy: Proxy::default() });
     let service: Service = Arc::new(move |request| {
@@ -97,7 +97,7 @@ impl Server {
         if !head.uri.path().strip_prefix(&self.settings.base_path).is_some_and(gate::is_probe)
             && let Some(refusal) = gate::check(&self.gate, &head.extensions)
                 .err()
-                .or_else(|| self.origins.refusal_of_name(&head.headers))
+                .or_else(|| self.origins.refusal_of_name(&head.headers).map(Into::into))
         {
             return refusal.into_response();
         }

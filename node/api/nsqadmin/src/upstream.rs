@@ -150,8 +150,10 @@ impl<'a> Round<'a> {
     pub(crate) async fn producers(&self, topic: Option<&str>) -> Result<Vec<Producer>, Failure> {
         let Upstreams { lookupds, nsqds, .. } = self.upstreams;
         if !lookupds.is_empty() {
-            let target = topic
-                .map_or_else(|| "/nodes".to_owned(), |topic| format!("/lookup?topic={}", escaped(topic)));
+            let target = topic.map_or_else(
+                || "/nodes".to_owned(),
+                |topic| format!("/lookup?topic={}&relay=false", escaped(topic)),
+            );
             return self.named_by(lookupds, &target).await;
         }
         let infos = self.ask(nsqds, Method::GET, "/info").await?;

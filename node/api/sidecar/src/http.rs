@@ -169,11 +169,11 @@ impl Front {
             && let Err(refusal) = gate::check(&self.gate, &request.extensions)
         {
             let is_json = request.headers.contains_key("x-amz-target");
-            return if is_for_sqs(&request) {
-                Ok(sqs::refusal(&refusal.into(), is_json))
+            return Ok(if is_for_sqs(&request) {
+                sqs::refusal(&refusal, is_json)
             } else {
-                Err(refusal)
-            };
+                refusal.into_response()
+            });
         }
         if let Some(refusal) = self.buffer.as_ref().and_then(|_| Buffer::refuse_stray(&request)) {
             return Ok(refusal);

@@ -18,7 +18,7 @@ mod sqs;
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_access::gate::{Credentials, Gate};
+use bruit_access::gate::{Credentials, Gate, Server};
 use bruit_client::nodes::Nodes;
 use bruit_config::{PushDeclaration, PushTarget};
 use bruit_env::{
@@ -123,7 +123,7 @@ impl Sidecar {
         let metrics = Arc::new(Metrics::new(Arc::clone(&pushes)));
 
         let ports = [&tcp, &http].map(|listener| listener.local_addr().map_or(0, |address| address.port()));
-        let gate = Arc::new(Gate::new("this sidecar", settings.trust.clone(), Credentials::None));
+        let gate = Arc::new(Gate::new(Server::Sidecar, settings.trust.clone(), Credentials::None));
         let front = http::Front::new(
             settings,
             nodes,

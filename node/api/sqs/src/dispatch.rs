@@ -13,7 +13,8 @@ use bruit_homes::Oldest;
 use bruit_http::{
     body::Received,
     extension::{Extension, is_from_peer},
-    reply::{self, ApiError},
+    refusal::TypedError,
+    reply,
     serve::claim_place,
 };
 use http::{HeaderMap, HeaderName, Method, StatusCode, header::AUTHORIZATION, request::Parts};
@@ -24,7 +25,7 @@ use crate::{
     api::Api,
     attributes,
     call::{Answer, Call, Writer},
-    error::{Kind, Result, quoted},
+    error::{Error, Kind, Result, quoted},
     move_tasks::{self, Cancel, TasksOf},
     name::is_account,
     peers::Question,
@@ -138,8 +139,8 @@ impl Extension for Api {
         })
     }
 
-    fn refuse(&self, request: &Request, refusal: ApiError) -> Response {
-        writer_for(self, request).error(&refusal.into())
+    fn refuse(&self, request: &Request, TypedError { error, refusal }: TypedError) -> Response {
+        writer_for(self, request).error(&Error::from(error).typed(refusal))
     }
 }
 

@@ -3,7 +3,7 @@
 import { type BruitError, InvalidMessageError, InvalidRequestError, PermissionDeniedError, QueueFullError } from './errors.js'
 import type { Response } from './http/response.js'
 import type { Address } from './nodes.js'
-import { isAboutHost, isOlderThanClient, ofSentence, type Refusal } from './sentences.js'
+import { isOlderThanClient, ofSentence, type Refusal } from './sentences.js'
 
 /** How much of a proxy's page is quoted. */
 const QUOTE_MAX = 200
@@ -52,7 +52,7 @@ export function interpret(node: Address, endpoint: string, response: Response): 
   // During an upgrade, another node may do.
   if (isOlderThanClient(said)) throw new Error('it is older than 0.4.0')
 
-  const error = Object.assign(finalError(node, status, said), refusal)
+  const error = Object.assign(finalError(node, status, said, refusal?.code), refusal)
   if (isOfNode && status === 401) throw new TokenRefusal(said, { cause: error })
   // After a 413 the caller has to send less, wherever it goes.
   throw isOfNode || status === 413 ? error : new ProxyRefusal(`${status} ${said}`, { cause: error })
@@ -60,18 +60,18 @@ export function interpret(node: Address, endpoint: string, response: Response): 
 
 /** Why a node does not serve this host, if it says so. One that has tokens only asks for the missing one. */
 export function hostRefusal(response: Response, isAnonymous: boolean): string | undefined {
-  const said = `${response.status} ${saidIn(response, parsed(response.text))}`
-  const isRefused = response.status === 403 ? isAboutHost(said) : response.status === 401 && isAnonymous
-  return isRefused ? said : undefined
+  const document = parsed(response.text)
+  const isUntrusted = response.status === 403 && refusalOf(response, String(document?.message)).code === 'untrusted'
+  return isUntrusted || (response.status === 401 && isAnonymous) ? `${response.status} ${saidIn(response, document)}` : undefined
 }
 
 function saidIn(response: Response, document?: { message?: string }): string {
   return [document?.message ?? summary(response), response.headers.get('x-bruit-hint')].filter(Boolean).join(': ')
 }
 
-function finalError(node: Address, status: number, said: string): BruitError {
+function finalError(node: Address, status: number, said: string, code?: string): BruitError {
   if (status === 413) return new InvalidMessageError(`too large: ${said}. Publish less at a time`)
-  if (status === 403 && isAboutHost(said)) return new PermissionDeniedError(`${node.url} does not serve this host: ${said}`)
+  if (code === 'untrusted') return new PermissionDeniedError(`${node.url} does not serve this host: ${said}`)
   if (status === 401 || status === 403) {
     const advice = "Check token, tokenFile or BRUIT_TOKEN. Behind a sidecar, only the sidecar's token counts: check its --token-file"
     return new PermissionDeniedError(`${node.url} denies access: ${said}. ${advice}`)

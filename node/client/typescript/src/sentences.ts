@@ -11,6 +11,7 @@ const BEGINNINGS = {
   body_too_large: /^(the body is beyond --max-body-size|BODY_TOO_BIG)/,
   delay_too_long: /^(delay|at)=\S+ is (out of range: write \S+ to|too far ahead: write a time within) (?<time>\S+)/,
   auth_unavailable: /^AUTH_FAILED/,
+  untrusted: /^untrusted client/,
   full: /^(channel|quota) [^"]* is full/,
 }
 const BY_STATUS: Record<number, string> = { 400: 'invalid', 401: 'unauthorized', 403: 'forbidden', 404: 'not_found', 503: 'unavailable' }
@@ -29,11 +30,6 @@ export function ofSentence(status: number, text: string): Refusal {
 /** Whether a node lacks parameters that came with 0.4.0. */
 export function isOlderThanClient(text: string): boolean {
   return /^there is no parameter "(ack|backoff)"/.test(text)
-}
-
-/** Whether a node refuses the caller's address. A missing permission has the same status and code. */
-export function isAboutHost(text: string): boolean {
-  return text.includes('--trust')
 }
 
 function limit({ bytes, time }: Record<string, string>): number | undefined {

@@ -86,11 +86,12 @@ test('TLS checks both sides, also at a node that was discovered', async () => {
   const cwd = folder()
   const request = 'req -x509 -newkey ed25519 -nodes -subj /CN=node -addext subjectAltName=DNS:localhost -keyout key -out cert'
   execFileSync('openssl', request.split(' '), { cwd, stdio: 'pipe' })
+  const env = { PATH: process.env.PATH, BRUIT_CLUSTER_SECRET: 'ab'.repeat(32) }
   const serve = async (...flags: string[]) => {
     flags.push(...['tcp', 'http', 'https', 'gossip'].map((name) => `--${name}-address=127.0.0.1:0`))
     flags.push('--tls-cert=cert', '--tls-key=key', '--tls-root-ca-file=cert', '--tls-client-auth-policy=require-verify')
     flags.push('--print-addresses', '--exit-with-parent', '--min-free-disk=0', '--broadcast-address=127.0.0.1', '--copies=1')
-    const node = program(process.env.BRUIT_BIN ?? 'bruit', ['serve', ...flags], { cwd, env: { PATH: process.env.PATH } })
+    const node = program(process.env.BRUIT_BIN ?? 'bruit', ['serve', ...flags], { cwd, env })
     return { ...node, ...JSON.parse((await node.says(/\{.*"https".*\}/))[0]) }
   }
   const first = await serve('--data-path=first')

@@ -18,7 +18,10 @@ use std::{
 };
 
 use bruit_env::{Ends, LogThrottle};
-use bruit_wire::trust::{Admission, ClientAddress, Trusted};
+use bruit_wire::{
+    refusal::UNTRUSTED,
+    trust::{Admission, ClientAddress, Trusted},
+};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -29,8 +32,7 @@ const REFUSED_FOR: Duration = Duration::from_secs(3600);
 /// Decides who is served without a token.
 #[derive(Debug)]
 pub struct Gate {
-    /// What the server is called in a refusal.
-    server: &'static str,
+    server: Server,
     trusted: Trusted,
     is_trust_written: bool,
     credentials: Credentials,
@@ -41,6 +43,17 @@ pub struct Gate {
     /// When each of the latest addresses was last refused.
     refused: Mutex<BTreeMap<IpAddr, Instant>>,
     log: LogThrottle,
+}
+
+/// Who has a gate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+pub enum Server {
+    #[display("this node")]
+    Node,
+    #[display("this sidecar")]
+    Sidecar,
+    #[display("this nsqadmin")]
+    Nsqadmin,
 }
 
 /// What a client can show to a server.
@@ -59,9 +72,9 @@ pub fn client_of(ends: Ends) -> ClientAddress {
 }
 
 impl Gate {
-    /// The gate of a `server`, such as `this node`, with its `--trust` if that is written.
+    /// The gate of a `server`, with its `--trust` if that is written.
     #[must_use]
-    pub fn new(server: &'static str, trust: Option<Trusted>, credentials: Credentials) -> Self {
+    pub fn new(server: Server, trust: Option<Trusted>, credentials: Credentials) -> Self {
         let is_trust_written = trust.is_some();
         let written = trust.unwrap_or_default();
         Self {
@@ -156,7 +169,7 @@ impl Gate {
         let (server, ip) = (self.server, client.ip);
         // Only the own host learns a member's name.
         if let Some(why) = self.why_closed().filter(|_| client.is_own_host) {
-            return format!("{ip} is refused, because {server} {why}");
+            return format!("{UNTRUSTED} {ip}: {server} {why}");
         }
 
         let entry = client.as_trusted();
@@ -166,12 +179,13 @@ impl Gate {
             }
             Credentials::Certificates => {
                 format!(
-                    "{ip} needs TLS and a client certificate, unless {server} is started with --trust {entry}"
+                    "{UNTRUSTED} {ip}: it needs TLS and a certificate, unless {server} is started with --trust {entry}"
                 )
             }
             Credentials::None => format!(
-                "{ip} is another host, which {server} does not trust. Start it with --trust {entry}, or with a list of \
-                 addresses and networks such as 10.0.0.0/24, or set up tokens"
+                "{UNTRUSTED} {ip}: it is on another host. Start {server} with --trust {entry}, or with a network such as \
+                 10.0.0.0/24{}",
+                if server == Server::Node { ", or set up tokens" } else { "" }
             ),
         }
     }
@@ -186,7 +200,7 @@ mod tests {
     }
 
     fn gate(trust: Option<&str>, credentials: Credentials) -> Gate {
-        Gate::new("this node", trust.map(|list| list.parse().unwrap()), credentials)
+        Gate::new(Server::Node, trust.map(|list| list.parse().unwrap()), credentials)
     }
 
     #[test]

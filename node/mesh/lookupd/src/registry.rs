@@ -187,7 +187,7 @@ impl Registry {
 
 /// Tell a producer why it may not register. What it sends is read, since closing at once could reset the connection first.
 async fn turn_away(mut conn: Conn, sentence: String) {
-    let refusal = Refusal::new("E_UNAUTHORIZED", format!("registering shows no token. {sentence}"));
+    let refusal = Refusal::new("E_UNAUTHORIZED", format!("{sentence}. A registration can show no token"));
     let mut reply = Vec::new();
     registration::put_reply(&mut reply, refusal.to_string().as_bytes());
     if send(&mut conn, &mut reply).await && conn.writer.shutdown().await.is_ok() {

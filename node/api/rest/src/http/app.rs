@@ -15,6 +15,7 @@ use bruit_http::{
     origin::Origins,
     page::protect,
     query::Query,
+    refusal::TypedError,
     reply::{self, ApiError},
     rights::Right,
     serve::claim_place,
@@ -159,7 +160,7 @@ impl App {
             let has_token = Box::pin(self.has_valid_token(&head)).await;
             request = Request::from_parts(head, body);
             if !has_token {
-                return refuse(extension, &request, refusal);
+                return refuse(extension, &request, refusal.into());
             }
         }
         if self.is_for_other_mesh(&request) {
@@ -184,7 +185,7 @@ impl App {
     }
 
     /// Without tokens, the address decides. With them, the guard does, since it depends on what is asked for.
-    fn refusal_of_stranger(&self, request: &Request) -> Option<ApiError> {
+    fn refusal_of_stranger(&self, request: &Request) -> Option<TypedError> {
         match self.state.front.guard() {
             Some(_) => None,
             None => gate::check(&self.state.gate, request.extensions()).err(),
@@ -320,7 +321,7 @@ fn is_of_client(request: &Request) -> bool {
 }
 
 /// Refuse a request in the form of the API that it is for.
-fn refuse(extension: Option<&Arc<dyn Extension>>, request: &Request, refusal: ApiError) -> Response {
+fn refuse(extension: Option<&Arc<dyn Extension>>, request: &Request, refusal: TypedError) -> Response {
     match extension {
         Some(extension) => extension.refuse(request, refusal),
         None => refusal.into_response(),

@@ -9,7 +9,7 @@ use std::{
 };
 
 use axum::{body::Body, extract::Request};
-use bruit_access::gate::{Credentials, Gate};
+use bruit_access::gate::{Credentials, Gate, Server};
 use bruit_broker::{Broker, Opening};
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Ports};
@@ -128,7 +128,7 @@ impl Fixture {
             homes,
             watch: Arc::clone(&watch),
             auth: None,
-            gate: Arc::new(Gate::new("this node", None, Credentials::None)),
+            gate: Arc::new(Gate::new(Server::Node, None, Credentials::None)),
         };
         let state = HttpState::new(figures, Arc::default(), ports);
         Self { app: app(state.clone()), lookup: lookup_app(state), broker, mesh, watch, exit, _dir: dir }

@@ -61,7 +61,7 @@ struct Published {
 impl Cause {
     pub(super) const fn of(code: Code) -> Self {
         match code {
-            Code::TlsRequired => Self::Unreachable,
+            Code::TlsRequired | Code::Untrusted => Self::Unreachable,
             Code::Unauthorized => Self::Token,
             Code::Forbidden => Self::Permission,
             Code::Full => Self::Full,

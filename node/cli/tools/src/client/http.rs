@@ -10,10 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer, RequestError};
 use bruit_admin::http::reply::HINT;
 use bruit_fetch::{TokenRule, TokenWithheld, is_loopback};
-use bruit_wire::{
-    Endpoint, parse_duration,
-    refusal::{Code, Refusal},
-};
+use bruit_wire::{Endpoint, parse_duration, refusal::Code};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, header::AUTHORIZATION};
 use serde::de::DeserializeOwned;
@@ -378,8 +375,7 @@ impl Answer {
 
     /// Whether the node refuses the address that this command comes from.
     pub(crate) fn is_about_host(&self) -> bool {
-        self.status == 403
-            && self.hint.iter().chain([&self.message()]).any(|text| Refusal::is_about_host(text))
+        self.code == Some(Code::Untrusted)
     }
 
     /// Print the body of a success that is normally empty.

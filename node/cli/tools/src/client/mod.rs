@@ -18,7 +18,10 @@ mod token;
 
 pub use bruit_client::connection::{Connection, Received, Reply};
 use bruit_fetch::TokenRule;
-use bruit_wire::{Endpoint, InvalidEndpoint, refusal::Refusal};
+use bruit_wire::{
+    Endpoint, InvalidEndpoint,
+    refusal::{Code, Refusal},
+};
 
 pub use self::{
     access::{Access, AccessArgs},
@@ -66,6 +69,15 @@ pub(crate) enum Unusable {
 impl Unusable {
     /// The error for a refusal with this `text`. It is [`Unusable`] if the node refuses this host.
     pub(crate) fn or_refusal(text: String) -> anyhow::Error {
-        if Refusal::is_about_host(&text) { Self::Host(text).into() } else { anyhow::Error::msg(text) }
+        if code_in(&text) == Some(Code::Untrusted) {
+            Self::Host(text).into()
+        } else {
+            anyhow::Error::msg(text)
+        }
     }
+}
+
+/// The code of the refusal in a `text` that quotes an `E_UNAUTHORIZED`.
+pub(crate) fn code_in(text: &str) -> Option<Code> {
+    text.find("E_UNAUTHORIZED ").map(|frame| Refusal::of_frame(&text[frame..]).code)
 }

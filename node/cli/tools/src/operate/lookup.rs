@@ -36,11 +36,16 @@ pub async fn run(args: &LookupArgs) -> anyhow::Result<ExitCode> {
     args.show.print(&found, |wide| lookup_table(&found, wide))
 }
 
-/// Ask the node at `http` about a topic. `None` if the mesh does not know it.
+/// Ask the node at `http` about a topic, and for all its producers. `None` if the mesh does not know it.
 ///
 /// # Errors
 /// As [`Http::json`].
 pub async fn lookup(http: &Http, topic: &TopicName) -> anyhow::Result<Option<Value>> {
+    http.json_if_known(&format!("/lookup?topic={}&relay=false", escaped(topic.as_str()))).await
+}
+
+/// The same for a consumer that takes relayed messages. It is sent only to nodes that serve it.
+pub(crate) async fn lookup_with_relay(http: &Http, topic: &TopicName) -> anyhow::Result<Option<Value>> {
     http.json_if_known(&format!("/lookup?topic={}", escaped(topic.as_str()))).await
 }
 

@@ -201,9 +201,9 @@ pub async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
 fn name_permission(error: impl Into<anyhow::Error>, topic: &TopicName) -> anyhow::Error {
     let error: anyhow::Error = error.into();
     let text = format!("{error:#}");
-    let why = match text.find("E_UNAUTHORIZED ").map(|frame| Refusal::of_frame(&text[frame..]).code) {
+    let why = match client::code_in(&text) {
         Some(Code::Unauthorized) => "is unknown, or lacks",
-        Some(Code::Forbidden) if !Refusal::is_about_host(&text) => "lacks",
+        Some(Code::Forbidden) => "lacks",
         _ => return error,
     };
     anyhow!("{text}; the token {why} the permission publish for {} (bruit help permissions)", topic.as_str())

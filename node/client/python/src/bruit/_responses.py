@@ -19,7 +19,7 @@ from ._errors import (
 from ._http import Reply
 from ._nodes import Address
 from ._requests import Request
-from ._sentences import Refusal, is_about_host, is_older_than_client, of_sentence
+from ._sentences import Refusal, is_older_than_client, of_sentence
 
 Response = dict[str, Any]
 
@@ -73,9 +73,9 @@ def host_refusal(reply: Reply, *, is_anonymous: bool) -> str | None:
     """Why a node does not serve this host, if it says so. One that has tokens only asks for the missing one."""
     if reply.status not in (401, 403):
         return None
-    said = _said(reply, _json_object(reply.body) or {})
-    is_refused = is_about_host(said) if reply.status == 403 else is_anonymous
-    return said if is_refused else None
+    document = _json_object(reply.body) or {}
+    is_refused = _refusal(reply, document).code == "untrusted" if reply.status == 403 else is_anonymous
+    return _said(reply, document) if is_refused else None
 
 
 def _json_object(body: bytes) -> Response | None:
@@ -143,7 +143,7 @@ def _error(node: Address, request: Request, reply: Reply, document: Response, co
         said = f"{node}: {said}"
     if "https_port" in document:
         return InvalidRequestError(f"the node requires TLS: write https://HOST:{document['https_port']}")
-    if status == 403 and is_about_host(said):
+    if code == "untrusted":
         return PermissionDeniedError(f"{node} does not serve this host: {said}")
     if status in (401, 403):
         return PermissionDeniedError(

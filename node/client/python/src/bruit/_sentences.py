@@ -13,6 +13,7 @@ BEGINNINGS = {
         r"(delay|at)=\S+ is (out of range: write \S+ to|too far ahead: write a time within) (?P<time>\S+)"
     ),
     "auth_unavailable": re.compile(r"AUTH_FAILED"),
+    "untrusted": re.compile(r"untrusted client"),
     "full": re.compile(r'(channel|quota) [^"]* is full'),
 }
 BY_STATUS = {400: "invalid", 401: "unauthorized", 403: "forbidden", 404: "not_found", 503: "unavailable"}
@@ -38,11 +39,6 @@ def of_sentence(status: int, text: str) -> Refusal:
 def is_older_than_client(text: str) -> bool:
     """Whether a node lacks parameters that came with 0.4.0."""
     return text.startswith(('there is no parameter "ack"', 'there is no parameter "backoff"'))
-
-
-def is_about_host(text: str) -> bool:
-    """Whether a node refuses the caller's address. A missing permission has the same status and code."""
-    return "--trust" in text
 
 
 def _limit(found: dict[str, str]) -> int | None:

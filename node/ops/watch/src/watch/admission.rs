@@ -1,33 +1,21 @@
 //! Whom a node serves without a token, and whom it has refused: its report on that.
 
-use std::{net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
 use bruit_access::{
     auth::HttpGuard,
     gate::{Credentials, Gate},
 };
 use bruit_config::Role;
-use serde::{Deserialize, Serialize};
 
-use super::{Watch, report::Guards};
+use super::{
+    Watch,
+    report::{AdmissionReport, Guards},
+};
 
 pub(super) struct Watched {
     gate: Arc<Gate>,
     unprepared: Vec<String>,
-}
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct AdmissionReport {
-    pub(crate) has_tokens: bool,
-    /// The addresses that need no token, as in `--trust`.
-    pub(crate) trust: String,
-    /// Why it serves nobody, if that is so.
-    pub(crate) closed: Option<String>,
-    /// What has to be set before a rollout may go on.
-    pub(crate) unprepared: Vec<String>,
-    /// The addresses of the latest clients that it has refused for lack of a valid token.
-    pub(crate) refused: Vec<IpAddr>,
 }
 
 impl Watch {

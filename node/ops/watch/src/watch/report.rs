@@ -265,7 +265,7 @@ pub struct HostFigures {
     pub(crate) limits: Vec<LimitReached>,
     /// `None` for earlier releases.
     pub(crate) guards: Option<Guards>,
-    pub(crate) admission: super::admission::AdmissionReport,
+    pub(crate) admission: AdmissionReport,
     pub(crate) secrets: SecretsReport,
     /// The quotas that are nearly used up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -350,6 +350,21 @@ impl LimitReached {
         };
         Self { kind: kind.to_owned(), says: says.to_owned(), for_ms: millis(lasted) }
     }
+}
+
+/// Whom a node serves without a token, and whom it has refused.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct AdmissionReport {
+    pub(crate) has_tokens: bool,
+    /// The addresses that need no token, as in `--trust`.
+    pub(crate) trust: String,
+    /// Why it serves nobody, if that is so.
+    pub(crate) closed: Option<String>,
+    /// What has to be set before a rollout may go on.
+    pub(crate) unprepared: Vec<String>,
+    /// The addresses of the latest clients that it has refused for lack of a valid token.
+    pub(crate) refused: Vec<std::net::IpAddr>,
 }
 
 /// Whether a node asks for a token on each way in. `None` where it has no such way.

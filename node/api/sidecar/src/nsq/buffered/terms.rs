@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_access::gate::{Credentials, Gate};
+use bruit_access::gate::{Credentials, Gate, Server};
 use bruit_broker::{Location, millis};
 use bruit_client::{connection::Introduction, nodes::Nodes};
 use bruit_clients::{ServerFacts, Session};
@@ -109,7 +109,7 @@ impl KnownTerms {
                 threads: None,
                 tls_required: false,
                 auth: None,
-                gate: Arc::new(Gate::new("this sidecar", None, Credentials::None)),
+                gate: Arc::new(Gate::new(Server::Sidecar, None, Credentials::None)),
                 mesh: None,
             }),
             true,

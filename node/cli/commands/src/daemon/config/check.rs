@@ -80,7 +80,7 @@ fn refusals(Settings { config, rows, .. }: &Settings) -> Vec<String> {
     let refusals = [
         (
             config.refuses_other_hosts_by_default(),
-            "clients on other hosts are refused: name them in --trust, or write --trust localhost if there are none",
+            "clients on other hosts are refused, also those that fail over from their own node: name them in --trust, or write --trust localhost if there are none",
         ),
         (
             has_only_tokens && !is_written("http-auth"),

@@ -203,7 +203,11 @@ impl Discovery {
         topic: &TopicName,
         needs_relay: bool,
     ) -> anyhow::Result<Vec<TcpAddress>> {
-        let found = lookup::lookup(http, topic).await?.unwrap_or_default();
+        let found = match self.targets.is_empty() {
+            true => lookup::lookup_with_relay(http, topic).await?,
+            false => lookup::lookup(http, topic).await?,
+        };
+        let found = found.unwrap_or_default();
         let mut named = Vec::new();
         for address in lookup::producers(http, &found) {
             if !self.targets.leave_out(topic, &address.endpoint).await {
