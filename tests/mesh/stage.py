@@ -61,7 +61,7 @@ def start_node(host: int, secret: str) -> Node:
     ports = {"tcp": 4150, "http": 4151, "gossip": 4160}
     addresses = [f"--{kind}-address=10.77.0.{host}:{port}" for kind, port in ports.items()]
     seeds = [f"--join=10.77.0.{seed}" for seed in HOSTS[:2] if seed != host]
-    flags = [*addresses, *seeds, f"--cluster-secret-file={secret}", f"--topology-zone=zone{host}"]
+    flags = [*addresses, *seeds, f"--cluster-secret-file={secret}", "--trust=10.77.0.0/24", f"--topology-zone=zone{host}"]
     return Node(".", *flags, data=f"node{host}", inside=inside(host)).serving()
 
 

@@ -110,6 +110,11 @@ impl Options {
         self.arg(format!("--join={seed}"))
     }
 
+    /// Have the secret that all such nodes share. With tokens, client certificates or a Unix socket, a node joins no mesh without one.
+    pub fn shared_secret(self) -> Self {
+        self.variable("BRUIT_CLUSTER_SECRET", "ab".repeat(32))
+    }
+
     /// Read the cluster's secret from a file.
     pub fn secret(self, file: &Path) -> Self {
         self.arg(format!("--cluster-secret-file={}", file.display()))

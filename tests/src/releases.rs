@@ -1,5 +1,9 @@
 //! The recordings in `tests/releases`, and the deliberate breaks with them. Its README explains both.
 
+use std::{fs, io::Read, path::Path};
+
+use flate2::read::GzDecoder;
+
 use crate::tree;
 
 /// The recordings that a break can change. What a release has stored is not among them.
@@ -35,6 +39,22 @@ fn parse(text: &str) -> Vec<Break> {
         }
     }
     breaks
+}
+
+/// Put the release's data directory at `path`.
+pub fn unpack(release: &str, path: &Path) {
+    fs::create_dir_all(path).expect("the recording can be unpacked");
+    for entry in fs::read_dir(tree::root().join(format!("tests/releases/{release}/data")))
+        .expect("the recording can be unpacked")
+    {
+        let packed = entry.expect("the recording can be unpacked").path();
+        let mut bytes = Vec::new();
+        GzDecoder::new(&fs::read(&packed).expect("the recording can be unpacked")[..])
+            .read_to_end(&mut bytes)
+            .expect("the recording can be unpacked");
+        fs::write(path.join(packed.file_stem().expect("the recording can be unpacked")), bytes)
+            .expect("the recording can be unpacked");
+    }
 }
 
 /// The lines of a release's file, as they were recorded.

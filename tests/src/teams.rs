@@ -17,7 +17,7 @@ pub fn guarded(options: Options) -> (Options, tempfile::TempDir) {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let path = folder.path().join("tokens.toml");
     std::fs::write(&path, TOKENS).expect("a temporary file can be written");
-    (options.arg(format!("--auth-tokens-file={}", path.display())).arg("--http-auth=all"), folder)
+    (options.shared_secret().arg(format!("--auth-tokens-file={}", path.display())), folder)
 }
 
 /// `request` is a method and a target.

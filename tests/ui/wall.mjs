@@ -30,7 +30,9 @@ function noonZone() {
 
 await run(async () => {
   allow('reader', 'admin', 'team')
-  const hosts = ['pbx-1', 'pbx-2'].map((name) => new Host(name, `--auth-tokens-file=${tokens}`, '--http-auth=all'))
+  // Nodes with tokens join no mesh without one.
+  process.env.BRUIT_CLUSTER_SECRET = 'ab'.repeat(32)
+  const hosts = ['pbx-1', 'pbx-2'].map((name) => new Host(name, `--auth-tokens-file=${tokens}`))
   const [first, second] = hosts
   await whole(hosts, ADMIN)
   for (const channel of ['billing', 'other']) await first.post(`declare?topic=calls&channel=${channel}`, '', ADMIN)
@@ -69,11 +71,12 @@ await run(async () => {
   assert.doesNotMatch(await kept(team), /secret/)
   await team.close()
 
-  console.log('it outlasts its node, whose cookies end with it, and keeps the count')
+  console.log('it outlasts its node and its cookie, and keeps the count')
   await shows(page, '.tile', /^callstoday, partial≥ 1,234/)
   await first.kill()
   await shows(page, '.banner.stale', 'Stale: these figures are from')
   await examine(page, 'wall-stale')
+  await page.context().clearCookies()
   first.start()
   await whole(hosts, ADMIN)
   await first.publish('calls', 6, ADMIN)

@@ -9,10 +9,15 @@ const SUBSCRIBE: &str = r#""subscribe""#;
 
 fn node_asking(server: &AuthServer, flags: &[&str]) -> Node {
     let options = Options::new().arg(format!("--auth-http-address={}", server.address()));
+    let options = options.arg("--http-auth=changes");
     flags.iter().copied().fold(options, Options::arg).start()
 }
 
 fn subscribed(node: &Node, server: &AuthServer) -> Client {
+    // It waits until the client is ready, by when the server may allow nobody to publish.
+    server.answer(Answer::Json(allowing(1, r#""publish""#)));
+    assert_eq!(ask(node.http(), "publisher", "POST /pub?topic=t", "", "m").status, 200);
+
     server.answer(Answer::Json(allowing(1, SUBSCRIBE)));
     let mut client = node.client();
     client.identify(r#"{"heartbeat_interval":3000}"#);
@@ -22,13 +27,12 @@ fn subscribed(node: &Node, server: &AuthServer) -> Client {
     client
 }
 
-fn expect_service_after_heartbeats(node: &Node, client: &mut Client) {
+fn expect_service_after_heartbeats(client: &mut Client) {
     for _ in 0..2 {
         assert_eq!(client.raw_frame().body, b"_heartbeat_");
         client.send("NOP\n");
     }
     client.ready(1);
-    node.http().post_ok("/pub?topic=t", "m");
     client.collect(["m"]);
 }
 
@@ -38,7 +42,7 @@ fn by_default_a_subscription_is_not_checked_again() {
     let node = node_asking(&server, &[]);
     let mut client = subscribed(&node, &server);
     server.answer(Answer::Json(allowing(1, "")));
-    expect_service_after_heartbeats(&node, &mut client);
+    expect_service_after_heartbeats(&mut client);
 }
 
 #[test]
@@ -51,9 +55,10 @@ fn with_rechecks_a_denial_ends_a_subscription_and_an_outage_does_not() {
     ] {
         let mut client = subscribed(&node, &server);
         server.answer(outage);
-        expect_service_after_heartbeats(&node, &mut client);
+        expect_service_after_heartbeats(&mut client);
         server.answer(denial);
-        client.expect_fatal(r#"E_UNAUTHORIZED AUTH failed for SUB on "t" "c""#);
+        assert!(client.frame().body.starts_with(br#"E_UNAUTHORIZED AUTH failed for SUB on "t" "c""#));
+        client.expect_end();
     }
 }
 

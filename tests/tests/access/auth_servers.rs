@@ -10,7 +10,8 @@ use bruit_tests::{
 const BOTH: &str = r#""publish","subscribe""#;
 
 fn node_asking(server: &AuthServer) -> Node {
-    Options::new().arg(format!("--auth-http-address={}", server.address())).start()
+    // The tests look at its stats.
+    Options::new().arg(format!("--auth-http-address={}", server.address())).arg("--http-auth=changes").start()
 }
 
 /// Connect and authorise.

@@ -61,7 +61,7 @@ fn assert_closed(node: &Node) {
         );
     }
     let mut client = node.client();
-    assert!(client.frame().body.starts_with(b"E_UNAUTHORIZED 127.0.0.1 is refused"));
+    assert!(client.frame().body.starts_with(b"E_UNAUTHORIZED untrusted client 127.0.0.1"));
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_node_without_tokens_serves_nobody_until_the_member_that_requires_them_says_
         assert_closed(&plain);
     }
 
-    guarded.start_again_with("--trust=localhost");
+    guarded.start_again_with_all(&["--trust=localhost", &format!("--join={}", plain.gossip_address())]);
     wait::until("it serves again", || read(&plain).status == 200);
     plain.terminate();
     plain.start_again();

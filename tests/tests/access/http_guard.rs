@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_tests::{Answer, AuthServer, Http, Node, Options, Reply, command, command::bruit_with, wait};
+use bruit_tests::{Answer, AuthServer, Http, Node, Options, Reply, command::bruit_with, wait};
 use serde_json::{Value, json};
 
 const TOKENS: &str = r#"
@@ -55,7 +55,7 @@ impl Guarded {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("tokens.toml");
         std::fs::write(&path, TOKENS).expect("a temporary file can be written");
-        let options = options.arg(format!("--auth-tokens-file={}", path.display()));
+        let options = options.shared_secret().arg(format!("--auth-tokens-file={}", path.display()));
         Self { node: options.arg(format!("--http-auth={what}")).start(), dir }
     }
 
@@ -145,15 +145,6 @@ fn with_a_guard_of_changes_everybody_may_look() {
     assert_eq!(guarded.ask("", "POST", "/pub?topic=orders"), 401);
     assert_eq!(guarded.ask("reader", "PUT", "/config/log_level"), 403);
     assert_eq!(guarded.ask("producer", "POST", "/pub?topic=orders"), 200);
-}
-
-#[test]
-fn without_a_guard_http_is_open_as_with_nsqd() {
-    let guarded = Guarded::start("off");
-    assert_eq!(guarded.ask("", "POST", "/pub?topic=orders"), 200);
-    let mut client = guarded.node.client();
-    client.send(command("PUB orders", b"x"));
-    client.expect_no_token("E_AUTH_FIRST AUTH required before PUB");
 }
 
 #[test]

@@ -148,13 +148,19 @@ fn its_dead_letters_have_only_what_the_filter_lets_through() {
 
 #[test]
 fn a_filter_also_binds_dead_letters_whose_name_was_cut_short() {
-    let shop = Shop::start();
     let (long, dead) = (format!("{}a", "c".repeat(63)), format!("{}-184a09fd.dead", "c".repeat(50)));
-    shop.set_up(&format!("/policies/set?pattern=orders/{long}&key=only&value=json:/country%3Dde"), "");
-    shop.set_up(&format!("/channel/create?topic=orders&channel={dead}"), "");
-    assert_eq!(shop.ask(0, "long", "GET /messages?topic=orders").status, 403);
-    let done = shop.ask(0, "long", &format!("GET /messages?topic=orders&channel={dead}&state=done")).text();
-    assert!(done.contains("for-eu") && !done.contains(WITHHELD), "{done}");
+    for channels in [&long, "c*ca"] {
+        let shop = Shop::start();
+        shop.set_up(
+            &format!("/policies/set?pattern=orders/{channels}&key=only&value=json:/country%3Dde"),
+            "",
+        );
+        shop.set_up(&format!("/channel/create?topic=orders&channel={dead}"), "");
+        assert_eq!(shop.ask(0, "long", "GET /messages?topic=orders").status, 403, "{channels}");
+        let done =
+            shop.ask(0, "long", &format!("GET /messages?topic=orders&channel={dead}&state=done")).text();
+        assert!(done.contains("for-eu") && !done.contains(WITHHELD), "{done}");
+    }
 }
 
 #[test]

@@ -17,7 +17,6 @@ use std::{
 use bruit_tests::{
     Answer, AuthServer, Mesh, Node, Options, command,
     command::{asked, bruit_with},
-    mesh::secret_file,
     wait,
 };
 use serde_json::{Value, json};
@@ -197,8 +196,7 @@ impl Drop for Closing<'_> {
 #[test]
 fn tokens_are_turned_on_under_load_and_nobody_is_refused() {
     let (_directory, _, file) = tokens();
-    let (_secret_directory, secret) = secret_file('a');
-    let (mut mesh, shop) = (Mesh::start_with(2, &Options::new().secret(&secret)), &Shop::default());
+    let (mut mesh, shop) = (Mesh::start_with(2, &Options::new().shared_secret()), &Shop::default());
     assert_eq!(asked(&mesh[0], &["channel", "create", "orders", "billing"]).code, Some(0));
     mesh[1].wait_for_channel_name("orders", "billing");
     shop.go_to(&mesh[0]);
@@ -240,7 +238,7 @@ fn tokens_are_turned_on_under_load_and_nobody_is_refused() {
 #[test]
 fn a_token_that_is_wrong_or_too_weak_is_listed_and_stops_nothing() {
     let (_directory, path, file) = tokens();
-    let node = Options::new().arg(file).arg("--trust=any").start();
+    let node = Options::new().arg(file).arg("--http-auth=changes").arg("--trust=any").start();
     let with = |secret: &[u8]| {
         let mut client = node.client();
         client.send(command("AUTH", secret));
@@ -278,7 +276,7 @@ fn a_token_that_is_wrong_or_too_weak_is_listed_and_stops_nothing() {
 fn only_libraries_that_can_take_it_are_asked_and_a_silent_server_stops_nobody() {
     let server = AuthServer::start(Answer::Status(500, String::new()));
     let options = Options::new().arg(format!("--auth-http-address={}", server.address()));
-    let node = options.arg("--trust=localhost").start();
+    let node = options.arg("--http-auth=changes").arg("--trust=localhost").start();
     for (agent, is_asked) in
         [("pynsq/0.9.1", true), ("gnsq/1.0.2", true), ("go-nsq/1.1.0", false), ("a+auth", true)]
     {

@@ -25,7 +25,7 @@ fn tokens(names: &[&str]) -> String {
 fn admits(node: &Node, token: &str) -> bool {
     let mut client = node.client();
     client.send(command("AUTH", token.as_bytes()));
-    String::from_utf8_lossy(&client.frame().body).contains("identity")
+    String::from_utf8_lossy(&client.frame().body).contains(&format!(r#""identity":"{token}""#))
 }
 
 fn install(new: &Certified, old: &Certified) {
@@ -40,8 +40,9 @@ fn an_emptied_file_of_tokens_locks_nobody_out_and_nodes_compare_their_tokens() {
     fs::write(&paths[0], tokens(&["shop", "pay"])).unwrap();
     fs::write(&paths[1], tokens(&["pay", "shop"])).unwrap();
     let flag = |at: usize| format!("--auth-tokens-file={}", paths[at].display());
-    let first = Options::new().arg("--warn-after=0s").arg(flag(0)).start();
-    let second = Options::new().arg(flag(1)).join(&first).start();
+    let options = Options::new().shared_secret().arg("--trust=localhost");
+    let first = options.clone().arg("--warn-after=0s").arg(flag(0)).start();
+    let second = options.arg(flag(1)).join(&first).start();
     first.wait_for_state(&second.id(), "alive");
     doctor_says(&first, 0, "");
 

@@ -76,7 +76,7 @@ fn a_change_is_taken_over_and_a_mistake_is_not() {
     });
     // A client whose token has been removed may do nothing more.
     producer.send(command("PUB orders", b"x"));
-    producer.expect_fatal(r#"E_UNAUTHORIZED AUTH failed for PUB on "orders" """#);
+    producer.expect_no_token(r#"E_UNAUTHORIZED AUTH failed for PUB on "orders" """#);
     with_secret(&node, "orders-token").expect_no_token("E_UNAUTHORIZED AUTH no authorizations found");
 
     std::fs::remove_file(&path).expect("it is there");
@@ -105,7 +105,7 @@ fn a_subscription_ends_with_the_token_that_it_came_by() {
     let [revoked, valid] = &mut consumers;
     std::thread::scope(|scope| {
         let ending =
-            scope.spawn(|| revoked.expect_fatal(r#"E_UNAUTHORIZED AUTH failed for SUB on "orders" "c""#));
+            scope.spawn(|| revoked.expect_no_token(r#"E_UNAUTHORIZED AUTH failed for SUB on "orders" "c""#));
         // That can take two heartbeats, after which a silent client is closed too.
         wait::until("the subscription has ended", || {
             valid.send("NOP\n");

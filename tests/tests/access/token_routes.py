@@ -26,7 +26,7 @@ scopes = ["admin"]
 authorizations = [{{ topic = ".*", permissions = ["publish", "subscribe"] }}]
 """
 REMEDIES = "https://HOST:4152, or http://HOST:4151"
-UNTRUSTED = "10.0.0.9 is another host, and this node has no tokens. Start it with --trust 10.0.0.9"
+UNTRUSTED = "untrusted client 10.0.0.9: it is on another host. Start this node with --trust 10.0.0.9"
 RESPONSE, ERROR = b"\0\0\0\0", b"\0\0\0\1"
 SIDECAR = ["sidecar", "--tcp-address=127.0.0.1:0", "--http-address=127.0.0.1:0"]
 

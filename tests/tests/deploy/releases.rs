@@ -9,13 +9,7 @@
 //! code, the queues and policies afterwards, and the keys of its JSON. No binary of `3795c73` was kept, so the outcomes of its
 //! commands are those of the next release.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    io::{Read as _, Write as _},
-    path::Path,
-    process::Command,
-};
+use std::{collections::BTreeSet, fs, io::Write as _, process::Command};
 
 use bruit_tests::{
     Node, Options, binary,
@@ -24,11 +18,10 @@ use bruit_tests::{
     pull::pull_one,
     push::http_server,
     read_reply,
-    releases::{BREAKABLE, breaks, lines, recorded},
+    releases::{BREAKABLE, breaks, lines, recorded, unpack},
     sidecars::{beside, ready},
     tree, wait,
 };
-use flate2::read::GzDecoder;
 use serde_json::Value;
 
 const RELEASES: [&str; 10] = [
@@ -37,17 +30,6 @@ const RELEASES: [&str; 10] = [
 ];
 /// What a node has before each command.
 const UNCHANGED: &str = "billing:3, reports:3, stale";
-
-/// Put the release's data directory at `path`.
-fn unpack(release: &str, path: &Path) {
-    fs::create_dir_all(path).unwrap();
-    for entry in fs::read_dir(tree::root().join(format!("tests/releases/{release}/data"))).unwrap() {
-        let packed = entry.unwrap().path();
-        let mut bytes = Vec::new();
-        GzDecoder::new(&fs::read(&packed).unwrap()[..]).read_to_end(&mut bytes).unwrap();
-        fs::write(path.join(packed.file_stem().unwrap()), bytes).unwrap();
-    }
-}
 
 /// The queues of a node as `holds.txt` has them: waiting, deferred, published, paused; of a topic waiting, published,
 /// bytes, paused.

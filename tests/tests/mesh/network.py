@@ -96,7 +96,7 @@ class Addresses(Network):
         self.sh("ip neighbour add 2001:db8::9 lladdr 02:00:00:00:00:09 dev eth0", host)
         self.assertRegex(self.sh("getent ahosts queue", host), "^2001:db8::9 ")
         self.bridge("10.77.0.9/24")
-        self.start(BRUIT).address()
+        self.start(BRUIT, "--trust=10.77.0.1").address()
         self.assertIn("1 acknowledged", self.call(*host, BRUIT, "pub", "--node=queue", "orders", "x"))
 
     def test_copies_and_links_use_quic_where_large_packets_vanish(self):
@@ -144,7 +144,7 @@ class Vanishing(Network):
         host = self.host("client")
         self.plug(host, "10.77.0.1/24")
         self.bridge("10.77.0.9/24")
-        node = self.start(BRUIT, "--http-address=127.0.0.1:0")
+        node = self.start(BRUIT, "--http-address=127.0.0.1:0", "--trust=10.77.0.1")
         node.address()
         client = r"""
 import socket, time

@@ -86,7 +86,7 @@ fn a_full_node_with_tokens_accepts_no_trunk_either() {
     only_client.send(command("AUTH", b"pay"));
     only_client.frame();
 
-    let owner = Options::new().join(&full).start();
+    let owner = Options::new().shared_secret().arg("--trust=localhost").join(&full).start();
     wait::until("the full node keeps copies", || copies(&owner)["holders"][0]["complete"] == true);
     wait::until("the log says why", || owner.log().contains("using QUIC, which takes more CPU"));
     only_client.publish("pay.a", "still connected");

@@ -312,8 +312,7 @@ fn an_open_node_in_a_guarded_mesh_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let tokens = directory.path().join("tokens");
     fs::write(&tokens, "[[tokens]]\ntoken = \"x\"\nscopes = [\"admin\"]\n").unwrap();
-    let (_secret_directory, secret) = bruit_tests::mesh::secret_file('a');
-    let (member, tokens) = (impatient().secret(&secret), format!("--auth-tokens-file={}", tokens.display()));
+    let (member, tokens) = (impatient().shared_secret(), format!("--auth-tokens-file={}", tokens.display()));
     let guarded = member.clone().arg(&tokens).arg("--http-auth=changes").start();
     doctor_says(&guarded, 0, "Nothing is wrong");
     let mut open = member.join(&guarded).arg("--trust=localhost").start();

@@ -39,7 +39,7 @@ class Redirects(Case):
         grant = {"ttl": 60, "authorizations": [{"topic": ".*", "channels": [".*"], "permissions": ["publish"]}]}
         server, seen = self.server(lambda it: (200, grant) if it.path.startswith("/v2") else (302, "/v2" + it.path))
         flag = f"--auth-http-address=http://mara:sesame@{server}/auth"
-        node = self.node(flag)
+        node = self.node(flag, "--http-auth=changes")
         self.call(BRUIT, "pub", "orders", "x", "--node", node.address(), BRUIT_TOKEN="token")
         self.assertEqual(seen[-1].headers["Authorization"], "Basic bWFyYTpzZXNhbWU=")
         shown = self.sh(f"curl -s {node.address()}/mesh/settings {node.address()}/config/auth_http_addresses")

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, io::Write, os::unix::net::UnixStream, path::Path};
 
-use bruit_tests::{Node, Options, command::bruit, read_reply, wait};
+use bruit_tests::{Options, command::bruit, read_reply, wait};
 
 fn at_sockets(directory: &Path) -> Options {
     let directory = directory.display();
@@ -50,8 +50,8 @@ fn neither_a_live_socket_nor_a_file_is_replaced() {
 #[test]
 fn a_node_without_a_port_keeps_copies_and_is_consumed_through_others() {
     let directory = tempfile::tempdir().unwrap();
-    let other = Node::start();
-    let _node = at_sockets(directory.path()).join(&other).start();
+    let other = Options::new().shared_secret().start();
+    let _node = at_sockets(directory.path()).shared_secret().join(&other).start();
     wait::until("it keeps copies", || {
         other.http().get("/stats?format=json").json()["copies"]["holders"][0]["complete"] == true
     });
