@@ -177,7 +177,7 @@ fn name_of(error: &Error) -> &'static str {
     match error.kind() {
         _ if error.is_full() => "full",
         _ if error.is_transient() => "unavailable",
-        _ if error.code() == Some("forbidden") => "denied",
+        _ if matches!(error.code(), Some("forbidden" | "untrusted")) => "denied",
         ErrorKind::NoToken | ErrorKind::WrongToken => "denied",
         ErrorKind::Invalid | ErrorKind::Refused => "invalid",
         _ => "other",
