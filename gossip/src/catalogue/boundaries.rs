@@ -211,9 +211,14 @@ impl Catalogue {
 
     /// Whether the last deletion of a name or of its topic has left entries here.
     fn has_entries_of_deletion(&self, name: &Name) -> bool {
+        self.has_entry_of_deletion(name, |_| true)
+    }
+
+    fn has_entry_of_deletion(&self, name: &Name, is_sought: impl Fn(Entry) -> bool) -> bool {
         let gone = self.deleted_at(name);
-        let is_the_deletion = |(_, id, _): &Keyed| id.stamp == gone && id.verb == Verb::Delete;
-        self.entries_of(&Name::topic(name.topic.clone())).chain(self.entries_of(name)).any(is_the_deletion)
+        let is_found =
+            |(_, id, entry): &Keyed| id.stamp == gone && id.verb == Verb::Delete && is_sought(*entry);
+        self.entries_of(&Name::topic(name.topic.clone())).chain(self.entries_of(name)).any(is_found)
     }
 
     /// Have a name followed again if its deletion has come after that deletion's entries.
@@ -227,10 +232,9 @@ impl Catalogue {
     /// of it. Only clocks could say which came first, and a name that stays loses nothing.
     pub(crate) fn revive(&mut self, now: Now, within: &Name) {
         let is_created = |name: &Name| self.standing_creations(name).iter().any(|(it, _)| *it == name);
-        // Until the deletion's entries are here, nobody can tell what it knew of.
-        let is_overruled = |name: &&Name| {
-            self.made_at(name).is_none() && self.has_entries_of_deletion(name) && is_created(name)
-        };
+        // What a deletion knew of is written with `Given`. Other entries are added later, and can arrive alone.
+        let is_told = |name: &Name| self.has_entry_of_deletion(name, |entry| entry == Entry::Given);
+        let is_overruled = |name: &&Name| self.made_at(name).is_none() && is_told(name) && is_created(name);
         for name in Vec::from_iter(self.names_with_entries(within).filter(is_overruled).cloned()) {
             self.create(now, &name);
         }
@@ -349,6 +353,20 @@ mod tests {
             let made = creator.catalogue.made_at(&name("t/c"));
             assert!(made.is_some_and(|made| made > id.stamp), "{deleted}");
         }
+    }
+
+    #[test]
+    fn a_later_entry_that_arrives_alone_overrules_no_deletion() {
+        let [mut deleter, mut creator] = [1, 2].map(Node::new);
+        command(&mut creator, 0, "t/c", Verb::Confirm);
+        tell(&mut creator, &mut deleter);
+        let id = command(&mut deleter, 1_000, "t/c", Verb::Delete);
+
+        exchange(now(0), &mut deleter, &mut creator, 1 << 20);
+        let missed = Entry::Missed { owner: OWNER, absence: Absence::default() };
+        creator.catalogue.record(&name("t/c"), id, &[missed]);
+        revive_news(&mut creator);
+        assert_eq!(creator.catalogue.made_at(&name("t/c")), None);
     }
 
     #[test]
