@@ -72,7 +72,8 @@ impl Choice for Relay {
 }
 
 impl Choice for WhenAlone {
-    const WORDS: &'static [(&'static str, Self)] = &[("accept", Self::Accept), ("refuse", Self::Refuse)];
+    const WORDS: &'static [(&'static str, Self)] =
+        &[("wait", Self::Wait), ("accept", Self::Accept), ("refuse", Self::Refuse)];
 }
 
 impl Choice for LogFormat {

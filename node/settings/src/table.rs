@@ -287,7 +287,7 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("copies-synced", "N", count, One, copies.synced,
         "Of these, nodes that have synced a message before OK. With 1, the other copies trail by a moment"),
     applied!("when-alone", "ACT", Word, One, copies.when_alone,
-        "While fewer nodes than --copies-synced are there: accept publishes, or refuse them"),
+        "While fewer nodes than --copies-synced respond: let publishes wait, accept them, or refuse them"),
     applied!("topic-copies", "PATTERN=1", List(Uncopied), Many, copies.uncopied,
         "Topics that stay on this node alone, where * stands for anything, as in metrics.*=1. May be repeated"),
     applied!("hold-copies", "BOOL", Word, Switch, copies.hold, "This node keeps copies for others"),

@@ -177,6 +177,8 @@ impl Default for Limits {
 /// What becomes of publishes that too few nodes can keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WhenAlone {
+    /// They wait, unless this node knows that no other one that could keep them is running.
+    Wait,
     /// They are taken.
     Accept,
     /// They are refused.
@@ -200,7 +202,7 @@ pub struct ReplicationConfig {
 
 impl Default for ReplicationConfig {
     fn default() -> Self {
-        Self { copies: 2, synced: 2, when_alone: WhenAlone::Accept, uncopied: Vec::new(), hold: true }
+        Self { copies: 2, synced: 2, when_alone: WhenAlone::Wait, uncopied: Vec::new(), hold: true }
     }
 }
 
