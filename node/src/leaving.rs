@@ -178,6 +178,7 @@ impl Deliveries {
 ///
 /// A closed connection can end a message's last attempt. A replica that has not heard of its death would deliver it once more.
 pub(crate) async fn flush_closed(broker: &Broker) {
+    broker.commits().outbox.close();
     let _ = timeout(CLOSING, broker.drained()).await;
     let _ = timeout(DEAD_LETTERING, broker.dead_letters_moved()).await;
     drain::flush_before_leaving(broker).await;

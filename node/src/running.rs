@@ -398,7 +398,7 @@ async fn serve_http(
     state.watch.follow_gate(Arc::clone(&gatekeeper.gate), gatekeeper.unprepared.clone());
     let peers = http::answer_peers(&state, sqs.clone());
 
-    state.mesh.hear_policies().await;
+    state.mesh.hear_policies(exiting).await;
     gatekeeper.follow(state.mesh.clone(), exiting);
     (peers, listeners.serve(&state, sqs.as_ref(), exiting))
 }

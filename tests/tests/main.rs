@@ -68,6 +68,7 @@ mod copies {
     mod restores;
     mod retirement;
     mod scale_in;
+    mod scripts;
 }
 
 /// Packages, pods, rollouts and earlier releases.

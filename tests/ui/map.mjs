@@ -115,7 +115,8 @@ async function few() {
   third.process.kill('SIGSTOP')
   await shows(page, STORY, 'This is the view of web-1, which reaches 1 of 3 nodes')
   assert.doesNotMatch(await drawn(page, third).textContent(), /\b0(\/s| waiting)/)
-  await shows(page, STORY, 'web-1 acknowledges on one disk')
+  await shows(page, STORY, 'web-1 has no replica')
+  await shows(page, STORY, 'web-1 lets publishes wait')
   await examine(page, 'alone')
   third.process.kill('SIGCONT')
 

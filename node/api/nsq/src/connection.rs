@@ -461,6 +461,10 @@ impl Connection {
             match self.deadlines.due(Instant::now()) {
                 None => self.timer.as_mut().reset(next),
                 Some(Due::Heartbeat) => {
+                    if self.outbox.owed() > 0 {
+                        // The client is not silent: it waits for a response, perhaps for hours.
+                        self.deadlines.command(Instant::now());
+                    }
                     if !self.ending && self.review_subscription() {
                         if self.ending {
                             return Poll::Ready(self.write(cx).map(|_| End::Linger));

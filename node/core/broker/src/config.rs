@@ -225,6 +225,12 @@ impl ReplicationConfig {
         self.when_alone == WhenAlone::Refuse
     }
 
+    /// Whether they wait instead.
+    #[must_use]
+    pub fn waits_alone(&self) -> bool {
+        self.when_alone == WhenAlone::Wait
+    }
+
     /// Whether other nodes should keep the messages of `topic`.
     #[must_use]
     pub fn covers(&self, topic: &TopicName) -> bool {

@@ -6,6 +6,7 @@ pub(crate) mod chunk;
 pub(crate) mod commits;
 pub(crate) mod dedupe;
 pub(crate) mod gathering;
+pub(crate) mod hold;
 pub(crate) mod outbox;
 pub(crate) mod recent;
 pub(crate) mod rest;

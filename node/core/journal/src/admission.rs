@@ -26,6 +26,12 @@ pub enum Refused {
     Draining,
     /// Fewer nodes than this can keep a copy now, and the node is to refuse publishes then.
     Alone(usize),
+    /// A request has waited in vain for so many nodes that can keep its messages. They were not stored.
+    NoReplica(usize),
+    /// Its messages were stored here, but so many nodes have not confirmed them in time.
+    Unconfirmed(usize),
+    /// A request has waited in vain for a new node to get the policies of its mesh. Its messages were not stored.
+    NoPolicies,
     /// The limit on topics, or on channels of this topic, is reached.
     TooMany(&'static str),
     /// A channel of the topic has as many messages as its policy allows, which says that publishes wait then. This is its name.
@@ -49,7 +55,10 @@ impl Refused {
         match self {
             Self::Exiting | Self::Draining => Code::Leaving.into(),
             Self::DiskFull(_) => Code::DiskFull.into(),
-            Self::Alone(nodes) => Code::TooFewNodes.with_limit(*nodes as u64),
+            Self::Alone(nodes) | Self::NoReplica(nodes) | Self::Unconfirmed(nodes) => {
+                Code::TooFewNodes.with_limit(*nodes as u64)
+            }
+            Self::NoPolicies => Code::TooFewNodes.into(),
             Self::Full(_) => Code::Full.into(),
             Self::Reserved => Code::Forbidden.into(),
             Self::TooMany(_) | Self::Failed(_) => Code::Unavailable.into(),
@@ -65,6 +74,17 @@ impl fmt::Display for Refused {
             Self::Alone(nodes) => {
                 write!(f, "fewer than {nodes} nodes can keep this message now, and --when-alone is refuse")
             }
+            Self::NoReplica(nodes) => write!(
+                f,
+                "fewer than {nodes} nodes can keep this message now, so it was not stored: try again, or see bruit doctor"
+            ),
+            Self::Unconfirmed(nodes) => write!(
+                f,
+                "fewer than {nodes} nodes can keep this message now, but it may still be delivered"
+            ),
+            Self::NoPolicies => f.write_str(
+                "this node is new and has not reached its mesh, so the message was not stored: try again, or see bruit doctor",
+            ),
             Self::TooMany(what) => write!(f, "too many {what}: delete some, or raise --max-{what}"),
             Self::Reserved => f.write_str("only nodes publish to bruit.events: choose another topic"),
             Self::Full(channel) if is_valid_name(channel.as_bytes()) => {

@@ -43,6 +43,7 @@ pub use self::{
         reach::Vantage,
         renewal::check_certificates,
         seeds::{GOSSIP_PORT, JoinError},
+        unmet::Unmet,
     },
     transport::{
         bulk::{BulkStream, RecvHalf, SendHalf},

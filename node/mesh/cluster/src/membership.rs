@@ -3,7 +3,7 @@
 //! | subject | modules |
 //! |---|---|
 //! | Addresses | [`address`] chooses what to announce, and [`reach`] what to give to an asker |
-//! | Joining | [`seeds`] contacts missing nodes, which [`discovery`] may list. [`peers`] saves the members, to [`recall`] them after a start, and [`obstacle`] says why nobody responds |
+//! | Joining | [`seeds`] contacts missing nodes, which [`discovery`] may list. [`peers`] saves the members, to [`recall`] them after a start; until then they are [`unmet`]. [`obstacle`] says why nobody responds |
 //! | Identity | [`original`] refuses a clone, and [`clones`] that run all the same find each other. A host may have been [`moved`] to another mesh |
 //! | Trust | [`keys`] holds the cluster's secrets, and [`renewal`] follows an operator's certificates |
 //! | Failures | The [`detector`] gives the machine its packets and time-outs, and a [`port_check`] finds a dead process. A member may be alive, yet [`unreachable`](mod@unreachable), and a [`roll_call`] shows who is in reach. One that is down counts as [`missing`] until it is [`outlived`] |
@@ -33,6 +33,7 @@ pub(crate) mod recall;
 pub(crate) mod renewal;
 pub(crate) mod roll_call;
 pub(crate) mod seeds;
+pub(crate) mod unmet;
 pub(crate) mod unreachable;
 
 use std::{

@@ -33,6 +33,7 @@ mod stopwatch;
 mod task;
 #[cfg(test)]
 mod tests;
+mod waiting;
 
 use std::{
     collections::BTreeSet,
@@ -145,6 +146,7 @@ impl Replication {
             others: copies.others(),
             others_synced: copies.others_synced(),
             refuses_alone: copies.refuses_alone(),
+            waits_alone: copies.waits_alone(),
         };
         let mut control = Control::new(mesh.node_id(), wishes, holders.clone(), owners);
         control.confine_to_region(options.copies_within_region);

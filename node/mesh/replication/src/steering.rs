@@ -7,6 +7,7 @@ use std::{
 };
 
 use bruit_broker::{Overdue, Policies, millis};
+use bruit_cluster::Unmet;
 use bruit_control::{
     Action, Control, End, Facts, InboundId, Progress, ReleaseState, Share, Stream, StreamId, Time,
 };
@@ -22,6 +23,7 @@ use super::{
     retirees::Retirees,
     send,
     task::{Orders, ReadBack, Route, Task, generation},
+    waiting::Wait,
 };
 
 /// How often to step while something is about to become due, and to look for late replicas.
@@ -52,6 +54,7 @@ pub(super) struct State {
     pub(super) was_drained_unsettled: bool,
     /// The nodes whose copies of this one's topics have been merged since the start. `None` once that is all of them.
     pub(super) merged: Option<BTreeSet<NodeId>>,
+    pub(super) wait: Option<Wait>,
     has_exited: bool,
 }
 
@@ -74,6 +77,7 @@ impl State {
             outside_region: BTreeSet::new(),
             was_drained_unsettled,
             merged: Some(BTreeSet::new()),
+            wait: None,
             has_exited,
         }
     }
@@ -99,6 +103,7 @@ impl Replication {
         let (mut state, outbox) = (self.state.lock(), &self.broker.commits().outbox);
         state.has_exited = true;
         state.takeovers.clear();
+        outbox.close();
         outbox.count(&[], false);
         std::mem::take(&mut state.outbound).into_keys().for_each(|id| outbox.leave(id.0));
     }
@@ -162,12 +167,13 @@ impl Replication {
 
     /// Decide anew, and carry that out.
     pub(super) fn step(self: &Arc<Self>) {
-        let view = self.mesh.view();
+        // Under the lock, or a step with an older view could follow one with a newer.
         let state = &mut *self.state.lock();
         if state.has_exited {
             return;
         }
-        let facts = self.gather(state, &view);
+        let (view, Unmet { is_new, unheard_of, kept_no_copies }) = self.mesh.view_and_unmet();
+        let facts = Facts { is_new, unheard_of, kept_no_copies, ..self.gather(state, &view) };
         self.forget_holders(state, facts.now);
         for action in state.control.step(facts) {
             self.act(action);
@@ -197,6 +203,7 @@ impl Replication {
         });
         self.announce(state, &view);
         self.tell_risk(state, &view);
+        self.tell_wait(&mut state.wait, &state.control, &view);
         state.tell_regions(&self.mesh);
     }
 
@@ -271,6 +278,7 @@ impl Replication {
         outbox.allow_for_distance(millis(control.clients_allowance()), &Vec::from_iter(allowances));
 
         // First this, so that publishers wait for the next replica when one leaves.
+        outbox.need(control.replicas_needed());
         outbox
             .count(&control.counting().iter().map(|id| id.0).collect::<Vec<_>>(), control.expects_replica());
         let is_wanted = |id: &StreamId| control.streams().contains_key(id);

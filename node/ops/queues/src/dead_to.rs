@@ -77,7 +77,7 @@ impl Destination for DeadTo {
             let messages = Vec::from_iter(contents.map(|content| (content, Duration::ZERO)));
             if !messages.is_empty() {
                 queues.router.check_homes_keep_letters(target, &messages).map_err(|why| why.to_string())?;
-                let published = queues.publisher().await.charged(Charge::Move).publish(
+                let published = queues.publisher(target).await.charged(Charge::Move).publish(
                     target,
                     PublishKind::Moved,
                     messages.iter().copied(),

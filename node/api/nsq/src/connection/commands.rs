@@ -56,7 +56,9 @@ impl Connection {
             }
             match self.decoder.decode(&bytes[at..], &self.session.rules) {
                 Ok(Decoded::Command { command, .. })
-                    if !self.may(&command) || self.waits_for_channel(&command) =>
+                    if !self.may(&command)
+                        || self.waits_for_channel(&command)
+                        || self.waits_for_policies(&command) =>
                 {
                     self.blocked = !self.ending;
                     break;
@@ -105,6 +107,14 @@ impl Connection {
             self.deadlines.command(Instant::now());
         }
         at
+    }
+
+    /// Whether this is a publish that a new node cannot take yet.
+    fn waits_for_policies(&self, command: &Command<'_>) -> bool {
+        matches!(
+            command,
+            Command::Publish { .. } | Command::DeferredPublish { .. } | Command::MultiPublish { .. }
+        ) && self.broker.commits().for_policies.holds(&self.client.signal)
     }
 
     /// Check the first four bytes, and return their number. `None` if they are incomplete or not a client's.

@@ -17,11 +17,11 @@ async fn every_released_way_to_publish_follows_routes() {
     let name = TopicName::new("a").unwrap();
     let message = (b"x".into(), Duration::ZERO);
 
-    let published = queues.publisher().await.bodies(&name, [&b"x"[..]].into_iter(), None).await.unwrap();
+    let published = queues.publisher(&name).await.bodies(&name, [&b"x"[..]].into_iter(), None).await.unwrap();
     assert_eq!(published.targets, Some(1));
-    let published = queues.publisher().await.one(&name, message.0, message.1).await.unwrap();
+    let published = queues.publisher(&name).await.one(&name, message.0, message.1).await.unwrap();
     assert!(matches!(published.ids, Taken::As(_)));
-    assert_eq!(queues.publisher().await.each(&name, &[message]).await.unwrap().places.len(), 1);
+    assert_eq!(queues.publisher(&name).await.each(&name, &[message]).await.unwrap().places.len(), 1);
 
     let topic = node.broker.topic("a").unwrap();
     let router = Router {

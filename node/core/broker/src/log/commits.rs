@@ -19,7 +19,7 @@ use bruit_wire::{ChannelName, TopicKey};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-use super::{chunk::Chunk, gathering::Awaited, outbox::Outbox, stage::Staged};
+use super::{chunk::Chunk, gathering::Awaited, hold::Hold, outbox::Outbox, stage::Staged};
 use crate::config::{Limits, ReplicationConfig};
 
 /// A node whose disk owes one write for this long is not healthy.
@@ -163,6 +163,8 @@ pub struct Commits {
     pub(crate) awaited: Awaited,
     /// What other nodes keep of the batches.
     pub outbox: Outbox,
+    /// On while a new node lacks the policies of its mesh. No publish may be staged then.
+    pub for_policies: Hold,
 }
 
 #[derive(Debug, Clone)]
@@ -186,6 +188,7 @@ impl Commits {
             failures: Mutex::default(),
             changes: AtomicU64::new(changes),
             outbox: Outbox::new(copies, limits),
+            for_policies: Hold::default(),
             awaited_write: Mutex::default(),
             sync_times: Mutex::default(),
             awaited: Awaited::default(),
@@ -324,7 +327,7 @@ impl Commits {
     /// The same, or whether so much waits for replicas. That must not hold up the copies of other nodes, which may be waiting
     /// for this one in turn.
     pub fn throttle_publisher(&self, signal: &Arc<Signal>) -> bool {
-        self.throttle(signal) || self.outbox.throttle(signal)
+        self.throttle(signal) || self.outbox.for_room.holds(signal)
     }
 
     /// Record the outcome of batch `number`.
@@ -345,6 +348,9 @@ impl Commits {
             self.failed.store(number, Ordering::Release);
         }
         self.settled.store(number, Ordering::Release);
+        if self.failed.load(Ordering::Relaxed) == number {
+            self.outbox.fail(number);
+        }
     }
 
     /// The latest batches that are settled.
@@ -400,8 +406,14 @@ impl Commits {
     /// # Errors
     /// The batch was not written.
     pub fn outcome(&self, ticket: Ticket) -> Result<(), Refused> {
-        if self.outbox.config().refuses_alone() && self.too_few_copies(ticket).is_some() {
-            return Err(Refused::Alone(self.outbox.config().synced));
+        if ticket.copied && self.outbox.is_refused(ticket.batch) {
+            let config = self.outbox.config();
+            let nodes = config.synced.min(config.copies);
+            return Err(if config.refuses_alone() {
+                Refused::Alone(config.synced)
+            } else {
+                Refused::Unconfirmed(nodes)
+            });
         }
         if ticket == Ticket::default() || ticket.batch > self.failed.load(Ordering::Acquire) {
             return Ok(());

@@ -3,18 +3,18 @@
 //! The commit loop posts what it writes while it writes it. Each stream to a replica takes it from here, and says what
 //! the replica has confirmed.
 //!
-//! A batch with messages *waits* until enough replicas have confirmed it. A replica that joins meanwhile gets it too. If none
-//! is expected, or a second is nearly over, the batch is *short*: its publishers are refused, or get their `OK` on too few
-//! disks, which is counted. The stream stays all the same, unless its [`pace`] says that the replica is gone.
+//! A batch with messages *waits* until enough replicas have confirmed it. A replica that joins meanwhile gets it too. If its
+//! [`outcome`] comes sooner, the batch is *short*: its publishers are refused, or get their `OK` on too few disks, which is
+//! counted. The stream stays all the same, unless its [`pace`] says that the replica is gone.
 //!
 //! Times are in milliseconds, and come from [`Outbox::tick`]. They leave out this node's own pauses, which are no fault of
 //! a replica.
 
+mod outcome;
 mod pace;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -25,12 +25,15 @@ use bruit_delivery::Signal;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use self::pace::{PATIENCE_MS, Pace, Verdict};
-use super::chunk::Scattered;
+use self::{
+    outcome::{Outcome, Short},
+    pace::{Pace, Verdict},
+};
+use super::{chunk::Scattered, hold::Hold};
 use crate::config::{Limits, ReplicationConfig};
 
-/// Ranges of short batches to remember.
-const SHORT_MAX: usize = 1024;
+/// Publishers stop at `max_unconfirmed`, but consumers' records queue up behind theirs. At so many times that, batches are refused.
+const OVERFLOW: usize = 3;
 
 /// The streams whose replicas keep publishers waiting.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -80,8 +83,11 @@ pub struct Outbox {
     copied: AtomicU64,
     /// The latest batch that was short.
     last_short: AtomicU64,
-    /// Whether the batches that wait take `unconfirmed_max` bytes or more.
-    is_full: AtomicBool,
+    /// On while the batches that wait take `unconfirmed_max` bytes or more.
+    pub(crate) for_room: Hold,
+    /// On while the replicas that are [needed](Self::need) are missing or silent. A request that has a time limit should wait
+    /// before it is stored, or its retry would be a duplicate.
+    pub for_replica: Hold,
     unconfirmed_max: usize,
     lag_max: usize,
     /// Asks for a tick during a [rest](Self::rest).
@@ -98,6 +104,10 @@ struct OutboxState {
     last: u64,
     streams: BTreeMap<u64, StreamQueue>,
     expects_replica: bool,
+    /// See [`Outbox::need`].
+    needed: usize,
+    /// See [`Outbox::close`].
+    is_closing: bool,
     /// See [`Outbox::extend_timeouts`].
     extra_ms: u64,
     /// See [`Outbox::allow_for_distance`].
@@ -105,12 +115,10 @@ struct OutboxState {
     /// The first batch that waits, and all later ones with own records. A replica that joins needs them without a gap.
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
-    /// Publishers that wait until those are fewer.
-    throttled: Vec<Arc<Signal>>,
     /// Woken once the batch waits no more.
     waiters: BTreeMap<u64, Vec<Arc<Signal>>>,
-    /// The latest short batches, with how many replicas have them.
-    short: VecDeque<(RangeInclusive<u64>, usize)>,
+    /// The latest short batches.
+    short: VecDeque<Short>,
     /// Whether the latest batch with messages was short.
     was_short: bool,
     /// Messages that were acknowledged although they were short.
@@ -140,6 +148,8 @@ struct StreamQueue {
     cargo: Cargo,
     parcels: VecDeque<Parcel>,
     bytes: usize,
+    /// With more bytes than these, it is lost.
+    bytes_max: usize,
     unconfirmed: VecDeque<Unconfirmed>,
     /// Whether publishers wait for this replica.
     counts: bool,
@@ -151,20 +161,20 @@ struct StreamQueue {
 
 impl Outbox {
     pub(crate) fn new(config: ReplicationConfig, limits: &Limits) -> Self {
-        let (is_on, copied, last_short, is_full, wants_tick, state) = Default::default();
+        let (is_on, copied, last_short, for_room, for_replica, wants_tick, state) = Default::default();
         let (unconfirmed_max, lag_max) = (limits.max_unconfirmed, limits.max_replica_lag);
-        Self { config, is_on, copied, last_short, is_full, unconfirmed_max, lag_max, wants_tick, state }
-    }
-
-    /// Whether so much waits for replicas that nothing more should be published. If so, `signal` is woken once it is less.
-    pub(crate) fn throttle(&self, signal: &Arc<Signal>) -> bool {
-        if !self.is_full.load(Ordering::Relaxed) {
-            return false;
+        Self {
+            config,
+            is_on,
+            copied,
+            last_short,
+            for_room,
+            for_replica,
+            unconfirmed_max,
+            lag_max,
+            wants_tick,
+            state,
         }
-        let mut state = self.state.lock();
-        let is_full = state.waiting_bytes >= self.unconfirmed_max;
-        state.throttled.extend(is_full.then(|| Arc::clone(signal)));
-        is_full
     }
 
     /// The settings.
@@ -192,7 +202,7 @@ impl Outbox {
             let others = stream.cargo.served.iter().filter_map(|owner| served.get(owner));
             let chunks =
                 stream.cargo.own.then_some(&own).into_iter().chain(others).flatten().cloned().collect();
-            stream.push(Parcel { number, chunks }, messages, now, self.lag_max);
+            stream.push(Parcel { number, chunks }, messages, now);
         }
 
         if messages > 0 || (!own.is_empty() && !state.waiting.is_empty()) {
@@ -207,11 +217,11 @@ impl Outbox {
     /// Post to a new stream from now on, beginning with the batches that wait. The returned notification tells of them.
     pub fn join(&self, stream: u64, cargo: Cargo) -> Arc<Notify> {
         let mut state = self.state.lock();
-        let mut queue = StreamQueue { cargo, ..StreamQueue::default() };
+        let mut queue = StreamQueue { cargo, bytes_max: self.lag_max, ..StreamQueue::default() };
         if queue.cargo.own {
-            state.waiting.iter().for_each(|waiting| {
-                queue.push(waiting.parcel.clone(), waiting.messages, state.now, self.lag_max)
-            });
+            // What has piled up without it is not its lag. Otherwise no replica could ever end a long wait.
+            queue.bytes_max += state.waiting_bytes;
+            state.waiting.iter().for_each(|it| queue.push(it.parcel.clone(), it.messages, state.now));
         }
         let woken = Arc::clone(&queue.woken);
         state.streams.insert(stream, queue);
@@ -240,6 +250,31 @@ impl Outbox {
         self.advance(state);
     }
 
+    /// Say how many replicas must have a batch before its publishers hear `OK`, however long that takes.
+    pub fn need(&self, replicas: usize) {
+        let mut state = self.state.lock();
+        // A node that stops leaves the mesh, which makes no message safer.
+        if !state.is_closing && std::mem::replace(&mut state.needed, replicas) != replicas {
+            self.advance(state);
+        }
+    }
+
+    /// Note that the node stops. Batches that lack a needed replica are refused from now on, once they are overdue.
+    pub fn close(&self) {
+        let mut state = self.state.lock();
+        state.is_closing = true;
+        self.advance(state);
+    }
+
+    /// Note that a batch could not be written. Its publishers need no replica to hear that.
+    pub(crate) fn fail(&self, number: u64) {
+        let mut state = self.state.lock();
+        if let Some(batch) = state.waiting.back_mut().filter(|batch| batch.parcel.number == number) {
+            batch.messages = 0;
+            self.advance(state);
+        }
+    }
+
     /// Take what should go over a stream next.
     ///
     /// # Errors
@@ -249,6 +284,9 @@ impl Outbox {
         let stream = state.streams.get_mut(&stream).filter(|stream| !stream.is_lost).ok_or(Behind)?;
         let parcel = stream.parcels.pop_front();
         stream.bytes -= parcel.as_ref().map_or(0, Parcel::bytes);
+        if stream.parcels.is_empty() {
+            stream.bytes_max = self.lag_max;
+        }
         Ok(parcel)
     }
 
@@ -329,13 +367,13 @@ impl Outbox {
 
         let mut state = self.state.lock();
         let mut overdue = Overdue::default();
-        let extra = state.extra_ms;
+        let (extra, given_up) = (state.extra_ms, state.copied_or_overdue(&self.config));
         for (id, stream) in &mut state.streams {
             // One that has ceased to count for being late stays so until it has caught up.
             let owed = stream.unconfirmed.front().filter(|_| stream.counts || stream.is_late());
             stream.pace.verdict = match owed {
                 _ if stream.is_lost => Verdict::Gone,
-                Some(batch) => stream.pace.judge(now, batch.since, extra, self.copied() < batch.number),
+                Some(batch) => stream.pace.judge(now, batch.since, extra, given_up < batch.number),
                 None => Verdict::Prompt,
             };
             if let Some(batch) = owed {
@@ -350,7 +388,7 @@ impl Outbox {
         overdue
     }
 
-    /// Whether publishers have been answered without a stream's replica, as of the last tick.
+    /// Whether a stream's replica owes a batch that is overdue, as of the last tick.
     #[doc(hidden)]
     pub fn is_late(&self, stream: u64) -> bool {
         self.state.lock().streams.get(&stream).is_some_and(StreamQueue::is_late)
@@ -376,10 +414,10 @@ impl Outbox {
         self.state.lock().last
     }
 
-    /// Whether all replicas that count have confirmed batch `number` or are late, and nothing up to it waits for another one.
+    /// Whether all replicas that count have confirmed batch `number` or are late, and whatever up to it waits for another one is overdue.
     pub fn is_flushed(&self, number: u64) -> bool {
         let state = self.state.lock();
-        self.copied() >= number
+        state.copied_or_overdue(&self.config) >= number
             && state.streams.values().all(|stream| !stream.counts || stream.is_late() || stream.has(number))
     }
 
@@ -422,26 +460,36 @@ impl Outbox {
 
     /// How many replicas have batch `number`, if they are too few.
     pub(crate) fn shortfall(&self, number: u64) -> Option<usize> {
+        self.short(number).map(|outcome| outcome.replicas)
+    }
+
+    /// Whether batch `number` is refused for lack of replicas.
+    pub(crate) fn is_refused(&self, number: u64) -> bool {
+        self.short(number).is_some_and(|outcome| outcome.is_refused)
+    }
+
+    fn short(&self, number: u64) -> Option<Outcome> {
         if number > self.last_short.load(Ordering::Acquire) {
             return None;
         }
         let state = self.state.lock();
-        state.short.iter().rev().find(|(batches, _)| batches.contains(&number)).map(|(_, replicas)| *replicas)
+        state.short.iter().rev().find(|short| short.batches.contains(&number)).map(|short| short.outcome)
     }
 
     /// Let go of the batches that need not wait any more, and wake their publishers.
     fn advance(&self, mut state: MutexGuard<'_, OutboxState>) {
         while let Some(first) = state.waiting.front() {
             let (number, messages) = (first.parcel.number, first.messages);
-            let Some(replicas) = state.outcome(first, &self.config) else { break };
+            let overflow = state.waiting_bytes / OVERFLOW >= self.unconfirmed_max;
+            let Some(outcome) = state.outcome(first, &self.config, overflow) else { break };
             state.waiting_bytes -= state.waiting.pop_front().map_or(0, |first| first.parcel.bytes());
             if messages == 0 {
                 continue;
             }
-            let is_short = replicas < self.config.others_synced();
+            let is_short = outcome.replicas < self.config.others_synced();
             if is_short {
-                state.note_short(number, replicas);
-                state.lone_messages += if self.config.refuses_alone() { 0 } else { messages };
+                state.note_short(number, outcome);
+                state.lone_messages += if outcome.is_refused { 0 } else { messages };
                 self.last_short.store(number, Ordering::Release);
             }
             state.was_short = is_short;
@@ -454,16 +502,14 @@ impl Outbox {
         );
         debug_assert!(!state.waiting.is_empty() || state.waiting_bytes == 0, "bytes wait without a batch");
         self.copied.store(copied, Ordering::Release);
-        self.is_on.store(state.expects_replica || !state.streams.is_empty(), Ordering::Relaxed);
+        let is_on = state.expects_replica || state.needed > 0 || !state.streams.is_empty();
+        self.is_on.store(is_on, Ordering::Relaxed);
         if state.is_resting && !state.is_idle() {
             self.wants_tick.notify_one();
         }
 
-        let is_full = state.waiting_bytes >= self.unconfirmed_max;
-        self.is_full.store(is_full, Ordering::Relaxed);
-        if !is_full {
-            state.throttled.drain(..).for_each(|signal| signal.wake());
-        }
+        self.for_room.set(state.waiting_bytes >= self.unconfirmed_max);
+        self.for_replica.set(state.lacks_replica(&self.config));
 
         if state.waiters.first_key_value().is_some_and(|(first, _)| *first <= copied) {
             let later = state.waiters.split_off(&(copied + 1));
@@ -486,39 +532,10 @@ impl OutboxState {
         let unconfirmed = self.streams.values_mut().flat_map(|stream| &mut stream.unconfirmed);
         unconfirmed.for_each(|batch| batch.since = self.now);
     }
-
-    /// How many replicas have a batch. `None` while it has to wait for more.
-    fn outcome(&self, batch: &Waiting, config: &ReplicationConfig) -> Option<usize> {
-        if batch.messages == 0 || batch.parcel.chunks.is_empty() {
-            return Some(0);
-        }
-        let counting = || self.streams.values().filter(|stream| stream.counts);
-        let have = counting().filter(|stream| stream.has(batch.parcel.number)).count();
-        let may_get_more = self.expects_replica || have < counting().count();
-        let mut patience = PATIENCE_MS + self.extra_ms + batch.allowance;
-        if config.refuses_alone() {
-            patience += counting().map(|stream| stream.pace.time_to_receive(self.now)).max().unwrap_or(0);
-        }
-        let waits = have < config.others_synced() && may_get_more && self.now < batch.posted + patience;
-        (!waits).then_some(have)
-    }
-
-    fn note_short(&mut self, number: u64, replicas: usize) {
-        match self.short.back_mut() {
-            // The batches in between had no messages.
-            Some((batches, have)) if self.was_short && *have == replicas => {
-                *batches = *batches.start()..=number
-            }
-            _ => self.short.push_back((number..=number, replicas)),
-        }
-        if self.short.len() > SHORT_MAX {
-            self.short.pop_front();
-        }
-    }
 }
 
 impl StreamQueue {
-    fn push(&mut self, parcel: Parcel, messages: u64, now: u64, lag_max: usize) {
+    fn push(&mut self, parcel: Parcel, messages: u64, now: u64) {
         // Nothing to keep, so nothing to confirm: most commits of a node that only keeps copies are like that.
         if parcel.chunks.is_empty() || self.is_lost {
             return;
@@ -529,7 +546,7 @@ impl StreamQueue {
             parcel.number
         );
         self.bytes += parcel.bytes();
-        self.is_lost = self.bytes > lag_max;
+        self.is_lost = self.bytes > self.bytes_max;
         self.unconfirmed.push_back(Unconfirmed { number: parcel.number, messages, since: now });
         self.parcels.push_back(parcel);
         self.woken.notify_one();

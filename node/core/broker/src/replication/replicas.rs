@@ -293,6 +293,11 @@ impl Broker {
         TopicKey::parse(topic).is_some_and(|key| self.shared().replicates(&key, &self.policies()))
     }
 
+    /// Whether a publish to this topic would wait for a replica that is missing or silent, and not be refused for another reason.
+    pub fn lacks_replica_for(&self, topic: &str) -> bool {
+        self.commits().outbox.for_replica.is_on() && self.replicates(topic) && self.health().is_ok()
+    }
+
     /// Refuse publishes while fewer nodes than `wanted` can keep them, or take them again.
     pub fn refuse_alone(&self, wanted: Option<usize>) {
         self.shared().admission.set_alone(wanted);

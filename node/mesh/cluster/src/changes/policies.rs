@@ -10,12 +10,13 @@ use bruit_broker::{
     Broker, Gates, Policies, Policy, PolicyKind, glob_for, is_route, is_stricter, named_topic, plain_key,
 };
 use bruit_config::Config;
+use bruit_env::exit::Exiting;
 use bruit_gossip::{Capability, Mesh, Now, PolicyEdit, Step, View};
 use bruit_wire::ChannelName;
 use tokio::time::timeout;
 
 use super::{Changes, barrier::ages, late_drops};
-use crate::membership::Membership;
+use crate::membership::{Membership, unmet};
 
 /// How long a node that starts keeps clients waiting for the policies of its mesh.
 const FIRST_NEWS: Duration = Duration::from_secs(1);
@@ -185,28 +186,40 @@ pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Ite
 }
 
 /// See [`MeshHandle::hear_policies`](crate::MeshHandle::hear_policies).
-pub(crate) async fn hear(changes: &Changes) {
+pub(crate) async fn hear(changes: &Arc<Changes>, exit: &Exiting) {
     let core = &changes.core;
-    let heard = async {
-        loop {
-            let shown = core.views_shown();
-            if changes.membership.has_settled() {
-                return changes.follow_policies().await;
-            }
-            core.view_after(shown).await;
-        }
-    };
-    let mut heard = std::pin::pin!(heard);
+    let commits = core.broker.commits();
+    // Any other node has the policies that it has saved.
+    if commits.outbox.config().waits_alone() && unmet::is_new(&changes.membership) {
+        commits.for_policies.set(true);
+        let changes = Arc::clone(changes);
+        core.env.spawn_until(exit, async move {
+            heard(&changes).await;
+            changes.core.broker.commits().for_policies.set(false);
+        });
+    }
+
+    let mut heard = std::pin::pin!(heard(changes));
     let is_seeking = changes.membership.joining.lock().is_seeking();
     if !is_seeking || timeout(FIRST_NEWS, &mut heard).await.is_ok() {
         return;
     }
-    // Publishers go on while their node is cut off.
+    // Clients are served while their node is cut off.
     let has_peers = core.view().members().iter().any(|it| it.is_live() && it.peer.id != core.id());
-    if has_peers && timeout(FAR_NEWS, heard).await.is_err() {
+    if has_peers && timeout(FAR_NEWS, heard).await.is_err() && !commits.for_policies.is_on() {
         tracing::info!(
             "the mesh's policies have not arrived in time: this node takes publishes without them until then"
         );
+    }
+}
+
+async fn heard(changes: &Changes) {
+    loop {
+        let shown = changes.core.views_shown();
+        if changes.membership.has_settled() {
+            return changes.follow_policies().await;
+        }
+        changes.core.view_after(shown).await;
     }
 }
 

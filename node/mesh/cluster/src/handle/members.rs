@@ -3,10 +3,11 @@
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
-use bruit_gossip::{About, Input, Name, NodeId, Peer, Storage, Unlisted};
+use bruit_gossip::{About, Input, Name, NodeId, Peer, Storage, Unlisted, View};
 use bruit_wire::{Endpoint, TopicName};
 use tokio::time::Instant;
 
@@ -20,6 +21,7 @@ use crate::{
         obstacle::{self, Obstacle},
         port_check::is_refused,
         seeds::{self, JoinError},
+        unmet::{self, Unmet},
     },
 };
 
@@ -125,6 +127,11 @@ impl MeshHandle {
             (!is_shown && !self.core.state.lock().mesh.is_gone_for_good(&peer)).then_some((peer, age))
         });
         unheard_of.collect()
+    }
+
+    /// The view, and who may be running that it does not show.
+    pub fn view_and_unmet(&self) -> (Arc<View>, Unmet) {
+        unmet::with_view(&self.membership)
     }
 
     /// Have every node forget a node that is down.

@@ -23,10 +23,10 @@ impl MeshHandle {
         commands::spread_policies(&self.changes, policies).await
     }
 
-    /// Wait until a node that starts follows the policies of its mesh, unless that takes long. A publish that it takes before misses
-    /// the homes that it has not heard of, and takes its routes late.
-    pub async fn hear_policies(&self) {
-        policies::hear(&self.changes).await;
+    /// Wait until a node that starts follows the policies of its mesh, unless that takes long. A publish that it takes before would
+    /// miss the homes that it has not heard of. So under `--when-alone wait`, a new node holds publishes back until it has them.
+    pub async fn hear_policies(&self, exit: &bruit_env::exit::Exiting) {
+        policies::hear(&self.changes, exit).await;
     }
 
     /// Whether the mesh can keep one more policy, if this one is new.

@@ -11,12 +11,15 @@
 //!
 //! Only a node that is seeking is not ready. Whether a node that has joined is still new is told by [`Lateness`].
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::millis;
 use bruit_gossip::{Boundary, NodeId, Now, Seniority};
 
-use super::lateness::{Lateness, UNNOTICED_MS};
+use super::{
+    lateness::{Lateness, UNNOTICED_MS},
+    recall::Known,
+};
 
 /// For how long after all members are back their news may still be getting around.
 const AFTERMATH: Duration = Duration::from_secs(60);
@@ -148,6 +151,11 @@ pub(crate) struct PreviousLife {
     pub(crate) out_of_reach: BTreeSet<NodeId>,
     /// All members that it knew.
     pub(crate) members: BTreeSet<NodeId>,
+    /// Those of them that it took for live, and those that kept no copies.
+    pub(crate) live: Vec<Known>,
+    pub(crate) kept_no_copies: Arc<BTreeSet<NodeId>>,
+    /// Whether neither it nor any process before it has met a member.
+    pub(crate) has_had_no_peer: bool,
 }
 
 impl PreviousLife {

@@ -1,10 +1,15 @@
 //! The file with the members' addresses, this node's own, and the nodes that it is still to join.
 
-use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::atomic::Ordering::Relaxed};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    path::Path,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use bruit_config::MeshConfig;
 use bruit_env::Env;
-use bruit_gossip::{Keyring, MemberState, Mesh, Now, Seniority};
+use bruit_gossip::{Keyring, Member, MemberState, Mesh, Now, Seniority};
 use bruit_wire::Endpoint;
 
 use super::{
@@ -93,7 +98,12 @@ pub(crate) async fn save(membership: &Membership, to_recall: &[Known], saved: &m
     let view = core.view();
     let others = view.members().iter().filter(|member| member.peer.id != core.id());
     let unheard_of = to_recall.iter().copied().filter(|known| view.member(known.peer.id).is_none());
-    let known = others.map(|member| Known::of(member, core.env.wall_ms())).chain(unheard_of);
+    let keeps_copies = |member: &Member| {
+        let earlier = || !membership.previous_life.kept_no_copies.contains(&member.peer.id);
+        view.storage(member.peer.id).map_or_else(earlier, |disk| disk.holds_copies)
+            && member.about.as_ref().is_none_or(|about| about.tcp_port != 0)
+    };
+    let known = others.map(|it| Known::of(it, keeps_copies(it), core.env.wall_ms())).chain(unheard_of);
     let alive = view.members().iter().filter(|member| {
         member.peer.id != core.id() && matches!(member.state, MemberState::Alive | MemberState::Suspect)
     });
@@ -173,7 +183,15 @@ impl Peers {
         let down = self.known.iter().filter(|member| member.state == MemberState::Down);
         let known = self.known.iter().map(|member| member.peer.id);
         let members = known.chain(self.members.values().flatten().copied()).collect();
-        PreviousLife { generation, members, out_of_reach: down.map(|member| member.peer.id).collect() }
+        let without_copies = self.known.iter().filter(|member| !member.keeps_copies);
+        PreviousLife {
+            generation,
+            members,
+            out_of_reach: down.map(|member| member.peer.id).collect(),
+            live: self.known.iter().copied().filter(|member| member.state == MemberState::Alive).collect(),
+            kept_no_copies: Arc::new(without_copies.map(|member| member.peer.id).collect()),
+            has_had_no_peer: self.members.is_empty() && self.known.is_empty(),
+        }
     }
 
     /// The probation of a node that starts with these settings, and with the catalogue of `mesh`.

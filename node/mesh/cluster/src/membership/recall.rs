@@ -4,7 +4,7 @@
 //! the one that stays away, or its messages. So each node saves its members, and marks those down that it does not hear of.
 //!
 //! ```text
-//! member ID GENERATION RENEWAL GOSSIP_ADDRESS MESH_PORT live|down|left MILLISECONDS_SINCE_1970
+//! member ID GENERATION RENEWAL GOSSIP_ADDRESS MESH_PORT live|down|left MILLISECONDS_SINCE_1970 [no-copies]
 //! ```
 
 use std::{
@@ -20,6 +20,9 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 /// How often the time is saved at which the live members were last seen.
 pub(crate) const REFRESH: Duration = Duration::from_secs(3600);
 
+/// Ends the line of a member that keeps no copies.
+const NO_COPIES: &str = "no-copies";
+
 /// The members from before the start. It is emptied once the view shows those that stay away.
 pub(crate) type ToRecall = Mutex<Vec<Known>>;
 
@@ -30,15 +33,16 @@ pub(crate) struct Known {
     pub(crate) state: MemberState,
     /// When it went. If it is live: when it was last seen, rounded down.
     time_ms: u64,
+    pub(crate) keeps_copies: bool,
 }
 
 impl Known {
-    pub(crate) fn of(member: &Member, wall_ms: u64) -> Self {
+    pub(crate) fn of(member: &Member, keeps_copies: bool, wall_ms: u64) -> Self {
         let (state, time_ms) = match member.is_live() {
             true => (MemberState::Alive, wall_ms - wall_ms % REFRESH.as_millis() as u64),
             false => (member.state, member.since_ms),
         };
-        Self { peer: member.peer, state, time_ms }
+        Self { peer: member.peer, state, time_ms, keeps_copies }
     }
 
     /// Read the words that follow `member`.
@@ -55,7 +59,12 @@ impl Known {
             "left" => MemberState::Left,
             _ => MemberState::Down,
         };
-        Some(Self { peer, state, time_ms: words.next()?.parse().ok()? })
+        Some(Self {
+            peer,
+            state,
+            time_ms: words.next()?.parse().ok()?,
+            keeps_copies: words.next() != Some(NO_COPIES),
+        })
     }
 
     /// What to tell gossip if nothing is heard of the member. `None` if any mesh would have forgotten it by now.
@@ -70,13 +79,15 @@ impl Known {
 
 impl Display for Known {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { peer: Peer { id, generation, renewal, gossip, mesh_port }, state, time_ms } = self;
+        let Self { peer: Peer { id, generation, renewal, gossip, mesh_port }, state, time_ms, keeps_copies } =
+            self;
         let state = match state {
             MemberState::Alive | MemberState::Suspect => "live",
             MemberState::Down => "down",
             MemberState::Left => "left",
         };
-        write!(f, "member {id} {generation} {renewal} {gossip} {mesh_port} {state} {time_ms}")
+        write!(f, "member {id} {generation} {renewal} {gossip} {mesh_port} {state} {time_ms}")?;
+        if *keeps_copies { Ok(()) } else { write!(f, " {NO_COPIES}") }
     }
 }
 

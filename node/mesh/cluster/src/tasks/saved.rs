@@ -26,6 +26,7 @@ use crate::{
     membership::{
         peers::{self, Peers},
         recall::{self, Known},
+        unmet,
     },
 };
 
@@ -91,8 +92,9 @@ async fn save(changes: &Changes, kept: &mut OnDisk) {
     let asked = core.saves.asked.load(Relaxed);
     let mut to_recall = changes.membership.to_recall.lock().clone();
     if core.now().elapsed >= recall::PATIENCE {
-        miss(changes, &std::mem::take(&mut to_recall));
+        miss(changes, &to_recall);
         changes.membership.to_recall.lock().clear();
+        to_recall = unmet::long_unseen(&changes.membership);
     }
     peers::save(&changes.membership, &to_recall, &mut kept.peers).await;
     save_generation(core, &mut kept.generation).await;

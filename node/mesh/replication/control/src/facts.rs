@@ -20,6 +20,12 @@ pub struct Facts {
     pub announced: BTreeMap<NodeId, BTreeSet<NodeId>>,
     /// Whether this node has got the mesh's names since it started, or has nobody to join.
     pub has_settled: bool,
+    /// Whether it is to join a mesh, and has never met a member.
+    pub is_new: bool,
+    /// The nodes that kept copies before its start, and are not among the members yet.
+    pub unheard_of: Vec<NodeId>,
+    /// Those that kept none then.
+    pub kept_no_copies: Arc<BTreeSet<NodeId>>,
     /// Whether it has left the mesh.
     pub has_left: bool,
     /// Whether its disk has stopped working.
@@ -43,13 +49,16 @@ pub struct Node {
 }
 
 impl Facts {
-    pub const fn alone(me: NodeId) -> Self {
+    pub fn alone(me: NodeId) -> Self {
         Self {
             me,
             now: Time::ZERO,
             nodes: BTreeMap::new(),
             announced: BTreeMap::new(),
             has_settled: false,
+            is_new: false,
+            unheard_of: Vec::new(),
+            kept_no_copies: Arc::default(),
             has_left: false,
             has_failed: false,
             extra_copies: 0,

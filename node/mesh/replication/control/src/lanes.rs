@@ -340,7 +340,8 @@ impl Control {
     pub fn counting(&self) -> Vec<StreamId> {
         let counts = |stream: &Stream| {
             // A publish that is refused after its wait is stored, so its retries would put the replica further behind.
-            let is_worth_waiting = stream.pace.is_advancing && !self.wishes.refuses_alone;
+            let is_worth_waiting =
+                self.wishes.waits_alone || (stream.pace.is_advancing && !self.wishes.refuses_alone);
             stream.cargo[&self.facts.me] == Share::Full
                 && (!stream.pace.is_late || is_worth_waiting)
                 && stream.is_described()

@@ -26,6 +26,7 @@
 //! There is no leader. Two nodes that serve the same owner repeat messages and lose none, and the one of lower
 //! [`rank`](bruit_gossip::rank) gives way. Serving never passes down the ranks, so it cannot go in circles.
 
+mod alone;
 mod congestion;
 mod distance;
 mod facts;
@@ -84,6 +85,8 @@ pub struct Wishes {
     pub others_synced: usize,
     /// Whether publishes are refused that too few nodes can keep.
     pub refuses_alone: bool,
+    /// Whether they wait instead: see [`Control::replicas_needed`].
+    pub waits_alone: bool,
 }
 
 /// Identifies a stream to a replica.
@@ -163,6 +166,7 @@ pub struct Control {
     facts: Facts,
     /// The live members, each with its generation and since when it is known in that one.
     arrivals: BTreeMap<NodeId, (u64, Time)>,
+    met: alone::Met,
     /// This node's own lane, and those of the owners that it serves.
     lanes: BTreeMap<NodeId, Lane>,
     streams: BTreeMap<StreamId, Stream>,
@@ -228,6 +232,7 @@ impl Control {
         }
         self.facts = facts;
         self.note_arrivals();
+        self.note_met();
         self.forget_past_stops();
         if was_draining != self.facts.is_draining() {
             self.draining_since = self.facts.is_draining().then_some(self.facts.now);

@@ -1,5 +1,6 @@
 //! One node's decisions, with the test in the place of the shell and of all other nodes.
 
+mod alone;
 mod clients;
 mod lanes;
 mod owners;
@@ -57,7 +58,12 @@ impl Scene {
 
     /// A node before its first step, whose disk remembers `holders` and has copies of `owners`.
     fn starting(replicas: usize, others: &[NodeId], holders: &[NodeId], owners: &[NodeId]) -> Self {
-        let wishes = Wishes { others: replicas, others_synced: replicas.min(1), refuses_alone: true };
+        let wishes = Wishes {
+            others: replicas,
+            others_synced: replicas.min(1),
+            refuses_alone: true,
+            waits_alone: false,
+        };
         let control = Control::new(ME, wishes, holders.iter().copied().collect(), owners.iter().copied());
         let mut scene = Self { control, facts: Facts::alone(ME) };
         [ME].iter().chain(others).for_each(|node| scene.join(*node, ""));

@@ -109,6 +109,7 @@ impl Watch {
                 .chain(self.mesh.full_for().map(LimitReached::of_members))
                 .collect(),
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
+            waiting: self.replication.waiting().map(|(lasted, says)| (millis(lasted), says)),
             obstacle: self.obstacle(),
             wrong_address: self.mesh.wrong_address().map(|(lasted, says)| (millis(lasted), says)),
             refusal_to_join: self.mesh.refusal_to_join(),

@@ -177,6 +177,7 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
         "other_mesh" => format!("{node} no longer stays out of a mesh"),
         "probation" => format!("{node} is no longer kept apart by a probation"),
         "unreachable" => format!("{node} reaches all live nodes again"),
+        "waiting" => format!("publishes wait no longer at {node}"),
         "route_stuck" => format!("{node} no longer has messages that wait for a route"),
         "refusing" => format!("{node} accepts publishes again"),
         "disk_stuck" => format!("{node} can write again"),

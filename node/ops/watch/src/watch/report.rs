@@ -230,6 +230,9 @@ pub struct HostFigures {
     /// For how many ms it has known why it does not reach its mesh, and why.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) obstacle: Option<(u64, String)>,
+    /// For how many ms its publishes have had to wait, why, and what ends that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) waiting: Option<(u64, String)>,
     /// For how many ms others have not reached the address that it announces, and what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) wrong_address: Option<(u64, String)>,

@@ -45,7 +45,7 @@ pub(crate) async fn publish(call: Call) -> Result<axum::response::Response, Type
     }
 
     // Only then is the body decoded, so that no second copy of it waits outside the budget for bodies.
-    let publisher = state.front.queues.publisher().await;
+    let publisher = state.front.queues.publisher(&topic).await;
     let mut entries = batch::parse(&body).map_err(|why| {
         ApiError::invalid(why).typed(Refusal { index: batch::first_invalid(&body), ..Code::Invalid.into() })
     })?;

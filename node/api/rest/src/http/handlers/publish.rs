@@ -125,7 +125,7 @@ pub(crate) async fn publish_with_headers(call: Call) -> Result<Response, TypedEr
     if at.is_some() && state.mesh.is_clock_unchecked() {
         state.mesh.until_clock_checked().await;
     }
-    let publisher = state.front.queues.publisher().await;
+    let publisher = state.front.queues.publisher(&topic).await;
     // Only now, or the time that the body and the waits have taken would be added to `at`.
     let now_ms = state.broker.clock().wall_for_schedules();
     if call.is_check_only() {
@@ -231,7 +231,7 @@ async fn store<'a>(
 ) -> Result<Response, TypedError> {
     let state = &call.state;
     let count = bodies.clone().count();
-    let publisher = state.front.queues.publisher().await;
+    let publisher = state.front.queues.publisher(topic).await;
     if call.is_check_only() {
         let due = Due::After(delay.unwrap_or_default());
         let checked = Checked::new(topic, bodies.map(|body| (body.into(), due)));
@@ -259,7 +259,7 @@ pub(crate) async fn store_bare(
     let outcome = state
         .front
         .queues
-        .publisher()
+        .publisher(topic)
         .await
         .store(topic, PublishKind::Batch, iter::once((body.into(), Duration::ZERO)))
         .await;

@@ -1,6 +1,6 @@
 //! Tells a replica that is slow or late from one that is gone. Pure; times are in milliseconds.
 
-/// How long a batch waits at most. With the time between two ticks, every publisher is answered within a second.
+/// After how long a batch is overdue. With the time between two ticks, that is within a second.
 pub(super) const PATIENCE_MS: u64 = 900;
 /// After how long without a confirmation another replica should be tried. It has the rest of the patience to answer.
 pub(super) const SLOW_MS: u64 = 400;
@@ -18,7 +18,7 @@ pub(super) enum Verdict {
     Prompt,
     /// It may still confirm in time.
     Slow,
-    /// Publishers have been answered without it.
+    /// It owes a batch that is overdue.
     Late,
     Gone,
 }
@@ -63,12 +63,17 @@ impl Pace {
         }
     }
 
+    /// Whether it is receiving, or has confirmed anything since a batch that was posted at this `time` could be overdue.
+    pub(super) fn has_responded_since(&self, time: u64, now: u64) -> bool {
+        self.is_receiving(now) || self.confirmed.is_some_and(|at| at > time + PATIENCE_MS)
+    }
+
     pub(super) fn is_advancing(&self, now: u64) -> bool {
         self.is_receiving(now) || self.confirmed.is_some_and(|at| now < at + SLOW_MS + self.allowance)
     }
 
-    /// Judge a replica that has owed a confirmation `since` then, of a batch that `is_waiting` or whose publishers have
-    /// been answered. All replicas have `extra` time.
+    /// Judge a replica that has owed a confirmation `since` then, of a batch that `is_waiting` or is overdue.
+    /// All replicas have `extra` time.
     pub(super) fn judge(&self, now: u64, since: u64, extra: u64, is_waiting: bool) -> Verdict {
         let has_passed = |from: u64, time: u64| now >= from + time + self.allowance;
         let heard = self.confirmed.max(self.received).unwrap_or(0).max(since);

@@ -1,5 +1,5 @@
 use super::{
-    pace::{RECEIVING_MS, SILENT_MS, SLOW_MS},
+    pace::{PATIENCE_MS, RECEIVING_MS, SILENT_MS, SLOW_MS},
     *,
 };
 use crate::WhenAlone;
@@ -133,13 +133,13 @@ fn publishers_are_held_back_until_a_replica_confirms_or_patience_ends() {
         Outbox::new(ReplicationConfig::default(), &Limits { max_unconfirmed: 10, ..Limits::default() });
     join(&outbox, 8);
     outbox.count(&[8], true);
-    let is_throttled = || outbox.throttle(&Arc::default());
+    let is_throttled = || outbox.for_room.is_on();
     publish(&outbox, 1);
     assert!(!is_throttled());
     publish(&outbox, 2);
     assert!(is_throttled());
     outbox.confirm(8, 1);
-    assert!(outbox.state.lock().throttled.is_empty() && !is_throttled());
+    assert!(!is_throttled());
     publish(&outbox, 3);
     assert!(is_throttled());
     outbox.tick(PATIENCE_MS);
@@ -212,4 +212,72 @@ async fn a_batch_ends_a_rest_and_gets_the_whole_patience() {
     assert!(outbox.copied() == 2 && !outbox.rest());
     outbox.confirm(8, 2);
     assert!(outbox.rest());
+}
+
+/// An outbox under `wait` that needs one replica, and has none.
+fn needy(limits: &Limits) -> Outbox {
+    let outbox = Outbox::new(ReplicationConfig::default(), limits);
+    outbox.need(1);
+    outbox
+}
+
+#[test]
+fn a_batch_waits_for_a_needed_replica_however_long_that_takes_and_holds_up_no_flush() {
+    let outbox = needy(&Limits { max_replica_lag: 10, ..Limits::default() });
+    (1..=5).for_each(|number| publish(&outbox, number));
+    assert!(outbox.is_on() && outbox.for_replica.is_on() && !outbox.is_flushed(5));
+    outbox.tick(3_600_000);
+    assert!(outbox.copied() == 0 && outbox.is_flushed(5));
+
+    join(&outbox, 8);
+    assert_eq!(taken(&outbox, 8), [1, 2, 3, 4, 5], "what has piled up is no lag");
+    outbox.count(&[8], true);
+    outbox.confirm(8, 5);
+    assert_eq!((outbox.copied(), outbox.shortfall(5), outbox.for_replica.is_on()), (5, None, false));
+}
+
+#[test]
+fn a_wait_ends_on_one_disk_only_once_no_replica_is_needed() {
+    let outbox = needy(&Limits::default());
+    publish(&outbox, 1);
+    outbox.need(0);
+    assert_eq!((outbox.copied(), outbox.is_refused(1), outbox.lone_messages()), (1, false, 5));
+
+    outbox.need(1);
+    publish(&outbox, 2);
+    outbox.close();
+    outbox.need(0);
+    assert_eq!((outbox.copied(), outbox.is_refused(2), outbox.lone_messages()), (2, true, 5));
+    assert!(!outbox.is_refused(1));
+}
+
+#[test]
+fn requests_wait_before_they_are_stored_if_the_replica_is_silent_but_not_if_it_is_slow() {
+    let outbox = needy(&Limits::default());
+    join(&outbox, 8);
+    outbox.count(&[8], true);
+    (1..=2).for_each(|number| publish(&outbox, number));
+    assert!(!outbox.for_replica.is_on());
+    outbox.tick(2 * PATIENCE_MS);
+    assert!(outbox.for_replica.is_on());
+    outbox.confirm(8, 1);
+    assert_eq!((outbox.copied(), outbox.for_replica.is_on()), (1, false));
+}
+
+#[test]
+fn a_batch_that_was_not_written_waits_for_no_replica() {
+    let outbox = needy(&Limits::default());
+    publish(&outbox, 1);
+    outbox.fail(1);
+    assert_eq!((outbox.copied(), outbox.lone_messages()), (1, 0));
+}
+
+#[test]
+fn batches_are_refused_before_they_outgrow_their_memory() {
+    let outbox = needy(&Limits { max_unconfirmed: 6, ..Limits::default() });
+    publish(&outbox, 1);
+    outbox.post(2, Posting { own: record(), ..Posting::default() });
+    assert_eq!(outbox.copied(), 0);
+    outbox.post(3, Posting { own: record(), ..Posting::default() });
+    assert!(outbox.copied() == 3 && outbox.is_refused(1));
 }

@@ -156,6 +156,9 @@ pub(super) fn accepting(mesh: &Snapshot, outcome: &mut Outcome) {
             let says = format!("cannot catch up: {why}.");
             outcome.lapse(node.finding(Severity::Warn, "route_stuck", says, Some(*waited_ms)));
         }
+        if let Some((for_ms, says)) = &figures.waiting {
+            outcome.findings.push(node.finding(Severity::Bad, "waiting", format!("{says}."), Some(*for_ms)));
+        }
         if let Some(why) = &figures.refusing {
             let says = format!("refuses publishes: {why}.");
             outcome.findings.push(node.finding(Severity::Bad, "refusing", says, None));

@@ -33,6 +33,7 @@ function hostOf(row, states, isInMesh) {
     waiting: isKnown ? (row.links?.waiting ?? row.sums.waiting) : null,
     lost: row.lost,
     isOnOneDisk: isKnown && isInMesh && !row.draining && wanted > 1 && have < 2,
+    letsPublishesWait: isKnown && Boolean(row.figures.waiting),
     servers: [],
     serves: [],
   }
@@ -101,7 +102,8 @@ export function hostStory({ hosts, viewer }) {
     group('bad', away.slice(NAMES_MAX), 'is away too.', 'are away too.'),
     group('warn', having('suspect'), 'is suspect.', 'are suspect.'),
     group('warn', having('silent'), 'does not respond: its figures are unknown.', 'do not respond: their figures are unknown.'),
-    group('warn', hosts.filter((host) => host.isOnOneDisk), 'acknowledges on one disk.', 'acknowledge on one disk.'),
+    group('bad', hosts.filter((host) => host.letsPublishesWait), 'lets publishes wait.', 'let publishes wait.'),
+    group('warn', hosts.filter((host) => host.isOnOneDisk), 'has no replica.', 'have no replica.'),
     group('info', having('draining'), 'is draining.', 'are draining.'),
   ].filter(Boolean)
 }
