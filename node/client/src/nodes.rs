@@ -289,9 +289,9 @@ impl Nodes {
                 return Attempt::Full(Ok(answer));
             }
             // If the node is ready, the refusal is about the request, and every node would give it. One that is leaving is
-            // not asked: behind a load balancer, the probe may reach another.
+            // not asked: behind a load balancer, the probe may reach another. One that lacks a replica stays ready.
             if answer.status() == StatusCode::SERVICE_UNAVAILABLE
-                && (code == Some(Code::Leaving) || !self.is_ready(&node).await)
+                && (matches!(code, Some(Code::Leaving | Code::TooFewNodes)) || !self.is_ready(&node).await)
             {
                 // A buffer has to hear at once which topic is held, to let the others pass.
                 let is_held = code == Some(Code::Full) && matches!(urgency, Urgency::Background { .. });

@@ -204,6 +204,11 @@ impl Task {
                 why = &mut silent, if !self.open.is_empty() => return Err(why),
                 // With nobody else to go to, a silent node still must not keep a publish for ever.
                 () = sleep_until(since + nodes.patience()), if !self.open.is_empty() => {
+                    // One that is ready waits for a replica. It has stored the messages, so the caller's retry would repeat them.
+                    if nodes.is_ready(node).await {
+                        owed_since = None;
+                        continue;
+                    }
                     let why = Error::new(ErrorKind::Unreachable, format!("the node at {} does not respond", node.server()));
                     self.answer(self.sent, &Err(why.clone()));
                     return Err(why);

@@ -87,7 +87,9 @@ export class Connection {
     for (let attempt = 1; ; attempt++) {
       const node = this.nodes.nextAfter(traffic, failures)
       try {
-        const result = interpret(node, endpoint, await this.send(node, { method, path, headers, body, timeout: nodeTimeout }, deadline))
+        const overtime = traffic === 'publish' ? () => this.overtime(node, nodeTimeout, deadline) : undefined
+        const response = await this.send(node, { method, path, headers, body, timeout: nodeTimeout, overtime }, deadline)
+        const result = interpret(node, endpoint, response)
         if (failures.size > 0 && this.nodes.placeOf(node) >= 0) this.nodes.current[traffic] = node
         this.nodes.hasPublished ||= traffic === 'publish'
         await this.discovery.afterSuccess(node)
@@ -121,6 +123,13 @@ export class Connection {
   /** A call that waits for its turn. */
   publish<T>(endpoint: string, query: Query, content: Pick<Request, 'headers' | 'body'>): Promise<T> {
     return inLine(this.addresses, this.timeout, (timeout) => this.call<T>(endpoint, query, { ...content, timeout }))
+  }
+
+  /** A node that is ready may be waiting for a replica. To send a publish again would store it twice. */
+  private async overtime(node: Address, share: number, deadline: number): Promise<number> {
+    if (performance.now() >= deadline) return 0
+    const isReady = (await this.get(node, '/health/ready', share / 4)) !== undefined
+    return isReady ? Math.min(share, deadline - performance.now()) : 0
   }
 
   private async send(node: Address, request: Request, deadline: number): Promise<Response> {
@@ -159,8 +168,8 @@ export class Connection {
     throw configured.includes(exposed) ? new InvalidRequestError(why) : new Error(why)
   }
 
-  private async get(node: Address, path: string): Promise<string | undefined> {
-    const timeout = Math.min(this.timeout * NODE_SHARE, DISCOVER_TIMEOUT)
+  private async get(node: Address, path: string, longest = DISCOVER_TIMEOUT): Promise<string | undefined> {
+    const timeout = Math.min(this.timeout * NODE_SHARE, longest)
     // Most probed nodes will not be used, and an idle connection takes one of their places.
     const headers: Request['headers'] = path === '/health/live' ? { connection: 'close' } : {}
     const response = await this.send(node, { method: 'GET', path, headers, timeout }, performance.now() + timeout).catch(() => undefined)

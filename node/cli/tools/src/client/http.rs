@@ -94,7 +94,7 @@ pub(crate) struct Answer {
     pub(crate) body: Bytes,
     /// What NSQ's codes do not say: which limit or right is concerned.
     hint: Option<String>,
-    code: Option<Code>,
+    pub(crate) code: Option<Code>,
     from: Endpoint,
 }
 

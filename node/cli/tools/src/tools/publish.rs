@@ -40,6 +40,9 @@ const BATCH_SIZE: usize = 1 << 20;
 const UNSENT_MAX: usize = 1 << 20;
 /// Furthest that `--rate` may fall behind and still catch up at once.
 const CATCH_UP: Duration = Duration::from_millis(100);
+/// After how long without a response the user is told, and what.
+const NOTICEABLE: Duration = Duration::from_secs(3);
+const WAITING: &str = "the node makes publishes wait; bruit doctor says why";
 /// Exit code after SIGINT, by the shell's rule.
 const INTERRUPTED: u8 = 130;
 
@@ -291,6 +294,9 @@ impl Publisher {
                 },
                 () = &mut due, if is_paced && self.has_room() && self.pace.is_some() => {}
                 moved = self.client.progress() => moved?,
+                () = tokio::time::sleep(NOTICEABLE), if !self.sent.is_empty() && !self.bar.is_hidden() => {
+                    self.bar.set_message(format!("{} acknowledged; {WAITING}", self.acknowledged));
+                }
             }
         }
     }

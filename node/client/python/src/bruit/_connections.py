@@ -8,7 +8,7 @@ import threading
 from contextlib import suppress
 
 from . import _uwsgi
-from ._http import Connection, Reply
+from ._http import Connection, Overtime, Reply
 from ._nodes import Address
 from ._resolver import Target, resolve
 from ._threads import now, per_process, sleep, try_start
@@ -28,12 +28,14 @@ class Connections:
         self._idle: dict[Key, list[tuple[Connection, float]]] = {}
         self._is_sweeping = False
 
-    def exchange(self, node: Address, tls: ssl.SSLContext | None, request: bytes, timeout: float) -> Reply:
+    def exchange(
+        self, node: Address, tls: ssl.SSLContext | None, request: bytes, timeout: float, overtime: Overtime | None = None
+    ) -> Reply:
         began = now()
         connection = self._take((node, tls)) or Connection(_open(node, tls, began + timeout))
         try:
             # A request that is sent deserves time for its response, even if this process has stalled.
-            reply = connection.exchange(request, max(timeout - (now() - began), timeout / 2))
+            reply = connection.exchange(request, max(timeout - (now() - began), timeout / 2), overtime)
         except BaseException:
             connection.close()
             raise

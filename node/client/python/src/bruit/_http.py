@@ -11,6 +11,7 @@ import re
 import select
 import socket
 import ssl
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from ._threads import halt_if_forked, now
@@ -25,6 +26,9 @@ WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 # How a TLS server begins its response to plain text.
 TLS_ALERT = b"\x15\x03"
 NOT_HTTP = "what responds there does not speak HTTP"
+
+# Asked whenever the time for a response is up. Returns how many seconds longer to wait.
+Overtime = Callable[[], float]
 
 
 @dataclass
@@ -53,6 +57,7 @@ class Connection:
         self._buffer = bytearray()
         self._has_ended = False
         self._time_left = 0.0
+        self._overtime: Overtime | None = None
         self.is_reusable = False
 
     def close(self) -> None:
@@ -65,9 +70,9 @@ class Connection:
         except OSError:
             return False
 
-    def exchange(self, request: bytes, timeout: float) -> Reply:
+    def exchange(self, request: bytes, timeout: float, overtime: Overtime | None = None) -> Reply:
         """Each failure is an `OSError`."""
-        self._time_left, self.is_reusable = timeout, False
+        self._time_left, self._overtime, self.is_reusable = timeout, overtime, False
         is_sent = self._send(memoryview(request))
         status, headers = self._head()
         while status < 200:
@@ -157,6 +162,8 @@ class Connection:
 
         A job may hold the GIL for longer than that. To give up then would cost the messages that have come an attempt.
         """
+        if self._time_left <= 0 and self._overtime:
+            self._time_left = self._overtime()
         if self._time_left <= 0:
             raise TimeoutError
         began, length = now(), min(self._time_left, SLICE)

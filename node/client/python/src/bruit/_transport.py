@@ -17,7 +17,7 @@ from urllib.parse import quote
 from ._connections import connections
 from ._credentials import Tls, Token
 from ._errors import BruitError, InvalidRequestError, UnavailableError
-from ._http import Reply
+from ._http import Overtime, Reply
 from ._nodes import Address, Nodes, Traffic
 from ._requests import Request
 from ._responses import ProxyError, TokenRefusedError, host_refusal, interpret
@@ -63,7 +63,8 @@ class Transport:
             try:
                 # A silent node must leave time for others.
                 share = min(max(deadline - now(), FIRST_PAUSE), self.timeout / 3)
-                response = self._authorized(node, request, token, request.wait + share)
+                overtime = partial(self._overtime, node, share, deadline) if traffic == "publish" else None
+                response = self._authorized(node, request, token, request.wait + share, overtime)
             except TokenRefusedError as refusal:
                 failures[node] = refusal
                 if self.nodes.named:  # This node would name none.
@@ -100,10 +101,17 @@ class Transport:
 
         raise _unserved(request, failures)
 
-    def _authorized(self, node: Address, request: Request, token: str, timeout: float) -> Response:
-        reply = self._exchange(node, request, token, timeout)
+    def _overtime(self, node: Address, share: float, deadline: float) -> float:
+        """A node that is ready may be waiting for a replica. To send a publish again would store it twice."""
+        is_ready = now() < deadline and self._passes(node, "/health/ready", share / 4)
+        return min(share, deadline - now()) if is_ready else 0
+
+    def _authorized(
+        self, node: Address, request: Request, token: str, timeout: float, overtime: Overtime | None = None
+    ) -> Response:
+        reply = self._exchange(node, request, token, timeout, overtime)
         if reply.status in (401, 403) and (renewed := self.token.read(timeout, fresh=True)) != token:
-            reply = self._exchange(node, request, renewed, timeout)
+            reply = self._exchange(node, request, renewed, timeout, overtime)
         # If a seed wants a token, the program has to hear that.
         is_anonymous = not token and node not in self.nodes.seeds
         # The program's own node may only be restarting, so what another one thinks of this host fails no call.
@@ -113,7 +121,7 @@ class Transport:
             raise UnavailableError(why)
         return interpret(node, request, reply)
 
-    def _exchange(self, node: Address, request: Request, token: str, timeout: float) -> Reply:
+    def _exchange(self, node: Address, request: Request, token: str, timeout: float, overtime: Overtime | None) -> Reply:
         headers = {"Host": node.authority, "User-Agent": "bruit-python", "Bruit-Client": self.name, **request.headers}
         if token:
             self._check_way_of_token(node)
@@ -124,7 +132,7 @@ class Transport:
         halt_if_forked(self.pid)
         tls = self.tls.context() if node.scheme == "https" else None
         try:
-            return connections().exchange(node, tls, _encoded(request, headers), timeout)
+            return connections().exchange(node, tls, _encoded(request, headers), timeout, overtime)
         except TimeoutError as error:
             raise UnavailableError(f"no response within {timeout:.1f} s") from error
         except ssl.SSLCertVerificationError as error:
@@ -213,11 +221,11 @@ class Transport:
         for probing in [spawn(partial(probe, node)) for node in self.nodes.named if node not in self.nodes.all]:
             probing.result()
 
-    def _passes(self, node: Address, probe: str) -> bool:
+    def _passes(self, node: Address, probe: str, timeout: float = PROBE_TIMEOUT) -> bool:
         # An idle connection would take one of the node's places.
         request = Request(probe, {}, headers={"Connection": "close"}, method="GET")
         try:
-            self._authorized(node, request, self.token.read(self.timeout), PROBE_TIMEOUT)
+            self._authorized(node, request, self.token.read(self.timeout), timeout)
         except BruitError:
             return False
         return True

@@ -14,6 +14,8 @@ export interface Request {
   headers: Record<string, string>
   body?: Uint8Array
   timeout: number
+  /** Asked whenever the time is up. Resolves to how much longer to wait. */
+  overtime?: () => Promise<number>
 }
 
 /** The request that is under way. */
@@ -68,7 +70,7 @@ export class HttpSocket {
     })
   }
 
-  send(host: string, { method, path, headers, body, timeout }: Request): Promise<Response> {
+  send(host: string, { method, path, headers, body, timeout, overtime }: Request): Promise<Response> {
     const withheld = body && body.length > ASK_FIRST_BYTES ? body : undefined
     let head = `${method} ${path} HTTP/1.1\r\nhost: ${host}\r\n`
     for (const name of Object.keys(headers)) head += `${name}: ${headerValue(headers[name]!)}\r\n`
@@ -78,7 +80,7 @@ export class HttpSocket {
     this.socket.ref().write(body && !withheld ? Buffer.concat([Buffer.from(head), body]) : head)
 
     return new Promise((resolve, reject) => {
-      const timer = after(Math.ceil(timeout), () => void this.giveUp(timeout)).unref()
+      const timer = after(Math.ceil(timeout), () => void this.giveUp(timeout, overtime)).unref()
       this.exchange = { reader: new ResponseReader(() => this.sendWithheld()), withheld, timer, resolve, reject }
     })
   }
@@ -115,12 +117,15 @@ export class HttpSocket {
   }
 
   /** Timers run before I/O. After a handler has blocked the event loop, the response may be there, and unread. */
-  private async giveUp(timeout: number): Promise<void> {
+  private async giveUp(timeout: number, overtime: Request['overtime']): Promise<void> {
     const { exchange } = this
     // The first turn may be this one, in which another handler blocks. The second has read after that.
     await nextTurn()
     await nextTurn()
-    if (this.exchange === exchange) this.close(new Error(`no response within ${Math.round(timeout)} ms`))
+    const more = this.exchange === exchange && overtime ? await overtime() : 0
+    if (!exchange || this.exchange !== exchange) return
+    if (more <= 0) return this.close(new Error(`no response within ${Math.round(timeout)} ms`))
+    exchange.timer = after(Math.ceil(more), () => void this.giveUp(timeout + more, overtime)).unref()
   }
 
   private close(why?: unknown): void {

@@ -1,21 +1,25 @@
 //! `bruit pub --at` and `--delay`. NSQ's protocol has only short delays, so each message is a request to `/publish`.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use bruit_access::{http_client::escaped, message_headers};
 use bruit_admin::selection::ahead;
-use bruit_wire::{TopicName, nsq::HeaderBlock};
+use bruit_wire::{TopicName, nsq::HeaderBlock, refusal::Code};
 use bytes::Bytes;
 use http::Request;
 use jiff::tz::TimeZone;
+use tokio::time::Instant;
 
-use super::{PublishArgs, input::Input};
+use super::{PublishArgs, WAITING, input::Input};
 use crate::{
     client::{headers::header_block, http::Http},
     system::wall_ms,
     terminal::table::{local_time, printable},
 };
+
+/// A refusal that takes longer ends a wait for a replica.
+const WAITED: Duration = Duration::from_secs(8);
 
 /// The time that the flags ask for, if any.
 pub(super) fn due_ms(args: &PublishArgs) -> anyhow::Result<Option<u64>> {
@@ -56,9 +60,17 @@ pub(super) async fn publish(
 
 /// Publish one message, and return its id.
 async fn send(http: &Http, target: &str, headers: &HeaderBlock, body: Bytes) -> anyhow::Result<String> {
-    let mut request = Request::post(target).body(body)?;
-    message_headers::to_http(headers.headers(), request.headers_mut());
-    let answer = http.send(request).await?.json()?;
+    let answer = loop {
+        let mut request = Request::post(target).body(body.clone())?;
+        message_headers::to_http(headers.headers(), request.headers_mut());
+        let began = Instant::now();
+        let answer = http.send(request).await?;
+        // A node that refuses does so at once. One that waits for a replica has only run out of time for this request.
+        if answer.code != Some(Code::TooFewNodes) || began.elapsed() < WAITED {
+            break answer.json()?;
+        }
+        remark!("bruit: {WAITING}");
+    };
     // A repeat has none, nor has a message that its topic only routes.
     Ok(printable(answer["id"].as_str().unwrap_or("-")))
 }
