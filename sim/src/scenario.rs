@@ -136,7 +136,7 @@ impl Scenario {
         (self.draw)(&mut plan, dice);
         plan.faults.finish();
 
-        // The default of `--when-alone` may give an `OK` on one disk, so a plan that loses a disk cannot have it.
+        // By default, a node whose peers have all stopped in order gives an `OK` on one disk. A plan that loses a disk cannot have that.
         let loses_disk =
             plan.nodes.gone.is_some() || plan.faults.list.iter().any(|it| it.kind == Kind::Destroy);
         plan.nodes.refuses_alone &= loses_disk || dice.fork(2).chance(250);

@@ -9,7 +9,7 @@
 //! [`Loss::NotCounted`].
 
 pub(crate) mod depth;
-mod lone_oks;
+pub(crate) mod lone_oks;
 pub(crate) mod stranded;
 mod terms;
 pub mod unused;

@@ -273,7 +273,7 @@ impl Draft {
     fn settings(&mut self) {
         let copies = if self.targets.servers.len() > 2 { self.one_of([2, 2, 2, 3]) } else { 2 };
         self.set("settings.copies", copies);
-        self.choose("settings.when_alone", ["accept", "refuse"]);
+        self.choose("settings.when_alone", ["wait", "accept", "refuse"]);
         self.choose("settings.mesh_tcp", ["true", "true", "true", "false"]);
         self.choose("settings.cache_size", ["0", "16KiB", "16MiB"]);
         // Small segments make checkpoints and reclaiming frequent.

@@ -69,8 +69,13 @@ impl Draft {
 
     fn clients(&mut self) {
         // NSQ's protocol cannot say that an `OK` is on one disk.
-        let (when_alone, protocol) =
-            if self.dice.chance(200) { ("refuse", "nsq") } else { ("accept", "http") };
+        let (when_alone, protocol) = self.one_of(&[
+            ("wait", "nsq"),
+            ("wait", "http"),
+            ("wait", "http"),
+            ("accept", "http"),
+            ("refuse", "nsq"),
+        ]);
         self.line(format!("settings.when_alone = '{when_alone}'"));
         let producer = format!("topic = 't', at = 'a1', size = 12000, protocol = '{protocol}'");
         self.line(format!("producers.p = {{ {producer}, rate = '2/s' }}"));

@@ -85,7 +85,7 @@ fn expected_checks(size: Size) -> Vec<&'static str> {
         Size::Storage => vec!["lost", "stored", "finished", "copies", "damage"],
         Size::Narrow => vec!["lost", "removed", "policies", "progress", "recovery"],
         Size::Buffers => vec!["lost", "buffer_order", "buffer_keys", "buffer_progress"],
-        Size::LostDisk => vec!["lost", "stored", "finished", "replayed"],
+        Size::LostDisk => vec!["lost", "stored", "two_disks", "finished", "replayed"],
         Size::NarrowPubSub => {
             vec!["lost", "broadcast", "broadcast_start", "in_use", "unused", "backlog", "unclaimed"]
         }

@@ -2,7 +2,7 @@
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
 //! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`changes`], [`conduct`], [`departures`], [`home`],
-//! [`leases`], [`pace`], [`progress`], [`pub_sub`], [`queue`], [`read`], [`recovery`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
+//! [`leases`], [`pace`], [`progress`], [`pub_sub`], [`queue`], [`read`], [`recovery`], [`removed`] and [`two_disks`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
 //! for which they ask the [`schedule`] of faults.
 
 mod backoff;
@@ -23,10 +23,12 @@ mod read;
 mod recovery;
 mod removed;
 mod schedule;
+mod two_disks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::disks::{Copy, DiskState, Disks};
+pub(crate) use self::schedule::{HEAL_MS, KNOWN_AFTER_MS};
 pub use self::{
     departures::Aftermath,
     disks::{DAMAGE_FOUND_MS, DiskAudit, INTERVAL_MS},
@@ -68,6 +70,8 @@ checks! {
     Stored => "stored",
     /// It is on as many disks as was asked, or reported at risk.
     Copies => "copies",
+    /// An `OK` is on one disk only if the settings accept that, or the node knew that it was alone.
+    TwoDisks => "two_disks",
     /// A message with a damaged copy is on enough other disks, or reported at risk.
     Damage => "damage",
     /// No disk says that it is finished.
@@ -241,6 +245,7 @@ impl Report {
         pub_sub::judge(&schedule, &mut violations);
         read::judge(&schedule, &mut violations);
         recovery::judge(&schedule, &mut violations);
+        two_disks::judge(&schedule, &mut violations);
 
         self.checks.add(&violations.tally);
         for (check, Event { at_ms, text }) in violations.first {

@@ -20,13 +20,13 @@ use crate::{
 pub(super) type Period = RangeInclusive<u64>;
 
 /// How long a node has to be up before others can be expected to know and use it.
-pub(super) const KNOWN_AFTER_MS: u64 = 5000;
+pub(crate) const KNOWN_AFTER_MS: u64 = 5000;
 /// How long after a node's return the others may still lack what it has, or it what they have.
 const CATCH_UP_MS: u64 = 5000;
 /// How long a node may go on storing publishes after it was told to stop.
 const STOP_MS: u64 = 1500;
 /// How long nodes may take to find and use each other again after a fault. They try their seeds every 15 s.
-pub(super) const HEAL_MS: u64 = 20_000;
+pub(crate) const HEAL_MS: u64 = 20_000;
 /// Hosts that are slower than this make a replica late without any fault.
 const SLOW_MS: u128 = 100;
 
@@ -320,7 +320,7 @@ impl<'a> Schedule<'a> {
     }
 
     /// Whether an operator does this on an ordinary day.
-    pub(super) fn is_orderly(fault: &Fault) -> bool {
+    pub(crate) fn is_orderly(fault: &Fault) -> bool {
         match fault.kind {
             Kind::Restart | Kind::Drain | Kind::Backup => true,
             Kind::Add => fault.original().is_none(),

@@ -88,19 +88,21 @@ fn a_bound_on_the_depth_stops_the_count_only_if_it_can_have_been_reached() {
 #[test]
 fn a_lost_disk_excuses_only_what_it_has_rightly_acknowledged_alone_and_only_if_the_plan_says_so() {
     const DESTROY: &str = "5s destroy n1 for 1s with lone_oks=excused";
+    const ACCEPT: &str = "settings.when_alone = 'accept'";
     let lost = |first: &str, second: &str, more: &str| {
         let mut scene = Scene::new(&format!("faults = ['{first}', '{second}']\n{more}"));
         publish_at(&mut scene, &[2000, 3000, 7000]);
         scene.ledger.lone_oks.insert("orders".to_owned(), vec![1, 2]);
         lost_times(&mut scene, BILLING)
     };
-    assert_eq!(lost("1s partition n1", DESTROY, ""), [2000, 7000]);
+    assert_eq!(lost("1s partition n1", DESTROY, ACCEPT), [2000, 7000]);
     for (first, second, more) in [
-        ("1s partition n1", "5s destroy n1 for 1s", ""),
-        ("1s partition n1", "5s destroy n2 for 1s with lone_oks=excused", ""),
+        ("1s partition n1", "5s destroy n1 for 1s", ACCEPT),
+        ("1s partition n1", "5s destroy n2 for 1s with lone_oks=excused", ACCEPT),
+        ("1s partition n1", DESTROY, ""),
         ("1s partition n1", DESTROY, "settings.when_alone = 'refuse'"),
-        ("4s partition n1", DESTROY, ""),
-        ("1s hang-disk n1 for 2s", DESTROY, ""),
+        ("4s partition n1", DESTROY, ACCEPT),
+        ("1s hang-disk n1 for 2s", DESTROY, ACCEPT),
     ] {
         assert_eq!(lost(first, second, more), [2000, 3000, 7000], "{first}, {second}, {more}");
     }
