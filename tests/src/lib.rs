@@ -69,4 +69,4 @@ pub use http::{Http, Reply, read_reply};
 pub use layers::{Packing, SNAPPY_IDENTIFIER};
 pub use libraries::{deploy_tools, libraries};
 pub use mesh::Mesh;
-pub use node::{Node, Options};
+pub use node::{Node, Options, accept_alone};

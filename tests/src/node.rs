@@ -6,6 +6,7 @@
 )]
 
 use std::{
+    cell::Cell,
     fmt::Write as _,
     io::{BufRead, BufReader, Read},
     net::SocketAddr,
@@ -47,10 +48,21 @@ fn gossip_port() -> u32 {
     })
 }
 
+thread_local! {
+    static ACCEPTS_ALONE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Give the nodes of the running test `--when-alone accept`, also those that shared code starts. It is for tests of what becomes of
+/// messages that a node takes while it is cut off.
+pub fn accept_alone() {
+    ACCEPTS_ALONE.set(true);
+}
+
 impl Options {
     /// The defaults.
     pub fn new() -> Self {
-        Self::default()
+        let options = Self::default();
+        if ACCEPTS_ALONE.get() { options.arg("--when-alone=accept") } else { options }
     }
 
     /// Let the node choose what to tell clients.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, thread};
 
 use bruit_tests::{
-    Mesh, Node, Options,
+    Mesh, Node, Options, accept_alone,
     command::asked,
     copies::{copies, copying, wait_until_safe},
     data_directory::copy_files,
@@ -116,6 +116,7 @@ fn copies_that_start_together_go_on_under_ids_of_their_own_and_doctor_names_them
 
 #[test]
 fn copies_that_are_cut_off_number_their_messages_apart_and_lose_none() {
+    accept_alone();
     let (mut mesh, mut bodies) = used_image();
     let address = mesh[0].gossip_address();
     mesh[0].terminate();
@@ -137,6 +138,7 @@ fn copies_that_are_cut_off_number_their_messages_apart_and_lose_none() {
 
 #[test]
 fn copies_that_never_run_at_the_same_time_count_as_one_node_and_lose_nothing() {
+    accept_alone();
     let (mesh, mut bodies) = used_image();
     let mut ids = BTreeSet::new();
     for dir in &copies_of::<3>(&mesh[1]) {
@@ -177,6 +179,7 @@ fn an_original_that_comes_back_keeps_its_id_and_its_copy_takes_another() {
 
 #[test]
 fn copies_that_are_told_to_take_new_ids_do_so_before_they_reach_anybody() {
+    accept_alone();
     let (mut mesh, mut bodies) = used_image();
     let address = mesh[0].gossip_address();
     mesh[0].terminate();

@@ -3,7 +3,7 @@
 use std::{fs, sync::atomic::AtomicBool, thread};
 
 use bruit_tests::{
-    Client, Mesh, Node, Options, command,
+    Client, Mesh, Node, Options, accept_alone, command,
     command::asked,
     copies::{bring_back, copies, copying, destroy, wait_until_safe},
     data_directory::{copy_files, damage},
@@ -143,6 +143,7 @@ fn consumers_without_relays_get_what_their_own_node_has_taken_over() {
 
 #[test]
 fn a_node_that_hangs_keeps_no_publisher_waiting() {
+    accept_alone();
     let mesh = copying(2, &Options::new());
     mesh[1].signal("STOP");
     let mut publisher = mesh[0].client();
@@ -171,6 +172,7 @@ fn a_node_that_stops_answers_every_publish_that_it_stores() {
 
 #[test]
 fn a_node_that_stops_answers_a_publish_that_waits_for_a_replica_that_hangs() {
+    accept_alone();
     let mut mesh = copying(2, &Options::new());
     fill(&mesh[0], "t", 1);
     mesh[1].signal("STOP");

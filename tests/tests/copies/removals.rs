@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bruit_tests::{
-    Client, Mesh, Node, Options,
+    Client, Mesh, Node, Options, accept_alone,
     command::asked,
     copies::{bring_back, copies, copying, kept, wait_until_safe},
     messages::{fill, finish_all},
@@ -41,6 +41,7 @@ fn what_is_removed_before_the_failover_is_not_served() {
 
 #[test]
 fn a_replica_that_restarts_before_the_failover_does_not_forget_a_deletion() {
+    accept_alone();
     let (mut mesh, id) = one_has_left();
     mesh[1].http().post_ok("/topic/delete?topic=t", "");
     make_channel(&mesh[1], "c");
@@ -183,6 +184,7 @@ fn a_late_deletion_spares_the_dead_letters_that_have_died_since() {
 
 #[test]
 fn a_channel_gets_what_a_node_accepted_before_it_heard_of_the_channel() {
+    accept_alone();
     let (mut mesh, _) = one_has_left();
     make_channel(&mesh[1], "new");
     mesh[1].signal("STOP");
@@ -206,6 +208,7 @@ fn channels_that_come_late_share_a_backlog_as_they_would_in_a_failover() {
 
 #[test]
 fn every_channel_gets_what_a_new_node_accepted_before_it_reached_its_mesh() {
+    accept_alone();
     let seed = Node::start();
     ["first", "second", "elsewhere"].into_iter().for_each(|channel| make_channel(&seed, channel));
     seed.signal("STOP");
@@ -241,6 +244,7 @@ fn drained_before_its_seed_answers() -> (Node, Node) {
 
 #[test]
 fn a_new_node_that_has_not_reached_its_mesh_retires_only_once_the_other_channels_have_its_messages() {
+    accept_alone();
     let (seed, mut node) = drained_before_its_seed_answers();
     let waiting = asked(&node, &["drain", "--wait", "--timeout=1ms"]);
     assert!(waiting.stderr.contains("1 message left; waiting for the channels of its mesh"), "{waiting:?}");
@@ -253,6 +257,7 @@ fn a_new_node_that_has_not_reached_its_mesh_retires_only_once_the_other_channels
 
 #[test]
 fn a_new_node_retires_without_its_seed_once_another_new_one_keeps_its_messages_for_the_channels() {
+    accept_alone();
     let (seed, mut node) = drained_before_its_seed_answers();
     assert_eq!(node.http().get("/mesh/drain").json()["left"], 1);
 
@@ -291,6 +296,7 @@ fn new_nodes_that_reach_only_each_other_keep_their_messages_for_the_channels_of_
 
 #[test]
 fn a_channel_that_is_created_outlives_a_deletion_that_its_node_has_not_heard_of() {
+    accept_alone();
     let (mut mesh, _) = one_has_left();
     mesh[1].http().post_ok("/channel/delete?topic=t&channel=c", "");
     mesh[1].signal("STOP");
@@ -305,6 +311,7 @@ fn a_channel_that_is_created_outlives_a_deletion_that_its_node_has_not_heard_of(
 
 #[test]
 fn create_queue_outlives_a_deletion_that_its_node_has_not_heard_of() {
+    accept_alone();
     let mut mesh = copying(2, &Options::new());
     // DeleteQueue takes the whole topic, unless that has another channel.
     make_channel(&mesh[0], "other");
@@ -330,6 +337,7 @@ fn create_queue_outlives_a_deletion_that_its_node_has_not_heard_of() {
 
 #[test]
 fn a_deletion_that_a_paused_node_reads_late_spares_the_channel_that_was_made_since() {
+    accept_alone();
     let mesh = copying(2, &Options::new());
     mesh.iter().for_each(|node| make_channel(node, "c"));
     mesh[1].client().publish("t", "deleted");

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bruit_tests::{
-    Node, Options,
+    Node, Options, accept_alone,
     command::asked,
     copies::{copies, copying, destroy, kept, wait_until_safe},
     events,
@@ -162,6 +162,7 @@ fn free_kib(path: &Path) -> u64 {
 
 #[test]
 fn a_replica_without_room_takes_no_messages_but_learns_what_is_finished() {
+    accept_alone();
     let mut mesh = copying(2, &Options::new());
     let id = mesh[0].id();
     let bodies = fill(&mesh[0], "t", 50);
@@ -243,6 +244,7 @@ fn a_retired_sidecar_leaves_nothing_to_serve() {
 
 #[test]
 fn a_send_to_sqs_on_one_disk_is_said_like_any_other_publish() {
+    accept_alone();
     let mesh = copying(2, &Options::new());
     let http = mesh[0].http();
     http.post_ok("/", "Action=CreateQueue&QueueName=q");
@@ -266,6 +268,7 @@ fn a_send_to_sqs_on_one_disk_is_said_like_any_other_publish() {
 
 #[test]
 fn an_ok_on_one_disk_is_said_counted_and_recorded() {
+    accept_alone();
     let mesh = copying(2, &Options::new());
     let copies_said = || mesh[0].http().post("/pub?topic=t", "x").header("x-bruit-copies").map(str::to_owned);
     wait::until("an ordinary OK says nothing", || copies_said().is_none());

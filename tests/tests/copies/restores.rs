@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::PathBuf};
 
 use bruit_tests::{
-    Mesh, Node, Options,
+    Mesh, Node, Options, accept_alone,
     command::bruit,
     copies::{bring_back, copies, copying, destroy, wait_until_safe},
     events::events,
@@ -48,6 +48,7 @@ fn bring_back_replica(mesh: &mut Mesh) {
 
 #[test]
 fn a_node_that_is_restored_while_its_replica_is_down_reuses_no_number_however_often_it_restarts() {
+    accept_alone();
     let mut mesh = copying(2, &Options::new());
     let mut bodies = fill(&mesh[0], "t", 10);
     let backup = Backup::of(&mesh[0]);
@@ -87,6 +88,7 @@ fn doctor_misses_what_a_backup_lacks_until_a_replica_has_brought_it_back() {
 
 #[test]
 fn a_topic_that_is_newer_than_the_backup_keeps_its_messages_when_it_is_published_to_again() {
+    accept_alone();
     let mut mesh = copying(2, &Options::new());
     let backup = Backup::of(&mesh[0]);
     let mut bodies = fill(&mesh[0], "t", 50);

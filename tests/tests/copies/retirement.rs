@@ -1,7 +1,7 @@
 //! A node that has retired stays away, even if a supervisor starts it again.
 
 use bruit_tests::{
-    Mesh, Node, Options,
+    Mesh, Node, Options, accept_alone,
     command::{asked, bruit_with},
     copies::{copies, copying, kept},
     health,
@@ -142,6 +142,7 @@ fn a_node_that_leaves_while_only_events_are_unconfirmed_has_retired() {
 
 #[test]
 fn finished_messages_hold_up_a_drain_only_while_a_member_may_be_beyond_a_partition() {
+    accept_alone();
     for (nodes, signal, state, waits) in
         [(2, "KILL", "down", true), (2, "TERM", "left", false), (3, "KILL", "down", false)]
     {

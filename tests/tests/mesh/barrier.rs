@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bruit_tests::{
-    Mesh, Node, Options,
+    Mesh, Node, Options, accept_alone,
     command::asked,
     copies::{bring_back, copies, copying, wait_until_safe},
     messages::{fill, finish_all},
@@ -71,6 +71,7 @@ fn a_takeover_does_not_empty_a_channel_again() {
 
 #[test]
 fn an_emptying_that_comes_late_spares_what_was_redriven_and_published_after_its_answer() {
+    accept_alone();
     let (mut mesh, mut bodies) = with_dead_letters();
     mesh[0].client().publish("t", "emptied");
     mesh[0].terminate();

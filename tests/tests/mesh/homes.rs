@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use bruit_tests::{
-    FrameKind, Mesh, Node, Options, command,
+    FrameKind, Mesh, Node, Options, accept_alone, command,
     command::{asked, said},
     copies::{copying, destroy, start_again, wait_until_safe},
     health::doctor_says,
@@ -248,6 +248,7 @@ fn order_and_dedupe_without_a_home_say_what_that_means() {
 
 #[test]
 fn no_import_or_policy_sets_the_home_of_a_fifo_queue_back() {
+    accept_alone();
     let mut mesh = copying(2, &Options::new());
     let queue = json!({ "QueueName": "q.fifo", "Attributes": { "FifoQueue": "true" } });
     let url = sqs(&mesh[0], "CreateQueue", &queue)["QueueUrl"].clone();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bruit_tests::{
-    Mesh, Node, Options,
+    Mesh, Node, Options, accept_alone,
     command::{Ended, bruit},
     datagrams::Stranger,
     needs::{Need, lacks},
@@ -219,6 +219,7 @@ fn halves_that_started_apart_merge_when_one_hears_of_the_other() {
 
 #[test]
 fn nobody_waits_for_a_seed_that_comes_late() {
+    accept_alone();
     let placeholder = Stranger::new();
     let address = placeholder.address();
     // The node serves although its seed is silent, as when all nodes of a cluster start at once.

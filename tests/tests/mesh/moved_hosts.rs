@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, time::Duration};
 
 use bruit_tests::{
-    Mesh, Node, Options,
+    Mesh, Node, Options, accept_alone,
     command::asked,
     health::{self, doctor_says},
     mesh::secret_file,
@@ -94,6 +94,7 @@ fn start_pair(mesh: &mut Mesh, flags: &[&str]) {
 
 #[test]
 fn a_moved_host_serves_its_own_clients_until_a_user_confirms() {
+    accept_alone();
     let (mut staging, production) = (staging(2, &[EXPIRE]), named("production").start());
     let mut moved = restarted(&mut staging[0], named("production").join(&production));
     doctor_says(&moved, 5, "whose policies would apply to all nodes");

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs};
 
-use bruit_tests::{Mesh, Node, Options, texts, wait};
+use bruit_tests::{Mesh, Node, Options, accept_alone, texts, wait};
 
 /// Publish to a topic, and create a channel without consumers.
 fn publish_with_channel(node: &Node, topic: &str, channel: &str) {
@@ -292,6 +292,7 @@ fn what_a_node_missed_while_it_was_down_is_done_when_it_is_back() {
 
 #[test]
 fn a_node_that_has_started_while_its_peers_are_down_empties_their_channels_too() {
+    accept_alone();
     let mut mesh = Mesh::start(2);
     publish_with_channel(&mesh[1], "t", "c");
     mesh[1].kill();

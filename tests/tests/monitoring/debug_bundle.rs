@@ -2,11 +2,12 @@
 
 use std::fs;
 
-use bruit_tests::{Node, Options, command::asked, mesh::secret_file, wait};
+use bruit_tests::{Node, Options, accept_alone, command::asked, mesh::secret_file, wait};
 use serde_json::Value;
 
 #[test]
 fn a_bundle_describes_the_node_without_bodies_or_secrets() {
+    accept_alone();
     let (directory, secret) = secret_file('7');
     // It answers the notifications with 404, which is logged.
     let webhook = Node::start();
