@@ -110,6 +110,7 @@ struct Reasons {
     draining: bool,
     alone: Option<usize>,
     disk_full: Option<Arc<str>>,
+    disk_remedy: Option<String>,
     failed: Option<Arc<str>>,
 }
 
@@ -166,6 +167,7 @@ impl Admission {
         self.change(|reasons| {
             match (&why, &reasons.disk_full) {
                 (Some(why), None) => {
+                    let why = reasons.with_remedy(why);
                     tracing::error!("{why}; publishes are refused until there is room");
                 }
                 (None, Some(_)) => tracing::info!("there is room on the disk again: publishes are taken"),
@@ -173,6 +175,11 @@ impl Admission {
             }
             reasons.disk_full = why;
         });
+    }
+
+    /// Record what else would make room on a full disk, apart from what the file system allows.
+    pub fn set_disk_remedy(&self, remedy: Option<String>) {
+        self.reasons.lock().disk_remedy = remedy;
     }
 
     /// Record that the disk failed, or (`None`) that it works again.
@@ -196,6 +203,11 @@ impl Reasons {
             return Some(Refused::Draining);
         }
         let failed = self.failed.clone().map(Refused::Failed);
-        failed.or_else(|| self.disk_full.clone().map(Refused::DiskFull)).or(self.alone.map(Refused::Alone))
+        let full = || self.disk_full.as_ref().map(|why| Refused::DiskFull(self.with_remedy(why)));
+        failed.or_else(full).or(self.alone.map(Refused::Alone))
+    }
+
+    fn with_remedy(&self, why: &Arc<str>) -> Arc<str> {
+        self.disk_remedy.as_ref().map_or_else(|| Arc::clone(why), |remedy| format!("{why}; {remedy}").into())
     }
 }

@@ -288,11 +288,7 @@ impl Policies {
         if self.keeps_all && !is_bruits {
             return Some(Keep::default());
         }
-        let keep = self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Keep(_) if topic == EVENTS && policy.pattern != EVENTS => None,
-            Value::Keep(keep) if policy.is_about(topic, None) => Some(*keep),
-            _ => None,
-        });
+        let keep = self.written_keep(topic);
         keep.or(is_bruits.then_some(EVENTS_KEEP))
             .or_else(|| self.kept_for_dedupe(topic).filter(|_| self.has_home(topic)))
     }
@@ -302,7 +298,17 @@ impl Policies {
         self.history(topic).or_else(|| self.kept_for_dedupe(topic))
     }
 
-    fn kept_for_dedupe(&self, topic: &str) -> Option<Keep> {
+    /// The topic's policy `keep`, whatever is retained beyond it.
+    pub fn written_keep(&self, topic: &str) -> Option<Keep> {
+        self.index.candidates(topic).find_map(|(policy, value)| match value {
+            Value::Keep(_) if topic == EVENTS && policy.pattern != EVENTS => None,
+            Value::Keep(keep) if policy.is_about(topic, None) => Some(*keep),
+            _ => None,
+        })
+    }
+
+    /// The messages from which `dedupe` recovers its keys. They are retained even if `keep` asks for less.
+    pub fn kept_for_dedupe(&self, topic: &str) -> Option<Keep> {
         Some(Keep { age: Some(self.deduplication(topic)?.within), bytes: None })
     }
 

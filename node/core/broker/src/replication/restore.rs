@@ -58,13 +58,14 @@ impl Broker {
         if self.has_deleted_earlier_lives(topic.name()) {
             topic.give_up_earlier_lives();
         }
-        // History that has given way for lack of space would only fill the disk again.
-        let has_given_way = self.evictions.lock().has_hit_own;
+        // What has given way for lack of space would only fill the disk again, and a full disk has to get the backlog first.
+        let is_asked_for = self.policies().history(topic.name().as_str()).is_some();
+        let has_given_way = self.is_disk_full() || (!is_asked_for && self.evictions.lock().has_hit_own);
         let worth_fetching = if has_given_way { theirs.backlog() } else { theirs.present.clone() };
         self.close_gaps_except(topic, theirs, &worth_fetching);
 
         let mut useful = theirs.redeliveries();
-        if !has_given_way && self.room_for_history().await > 0 {
+        if self.room_for_history().await > 0 {
             useful.extend(topic.retained().await.iter().next().map(|(first, _)| (first, u64::MAX)));
         }
         useful.remove(0, self.deleted_below(topic.name()));

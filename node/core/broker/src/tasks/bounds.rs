@@ -177,7 +177,8 @@ impl Broker {
                     losses.push(Loss { topic: name.to_owned(), channel, messages, dead: then == Then::Dead });
                 }
             };
-            let [before, after] = [&now, policies].map(|policies| policies.keep(name));
+            let [before, after] = [&now, policies]
+                .map(|policies| policies.keep(name).map(|it| (it, policies.kept_for_dedupe(name))));
             if now.unclaimed(name) != policies.unclaimed(name) {
                 note(None, backlogs::loss(self, topic, policies).await.unwrap_or(0), Then::Drop);
             } else if before != after {
@@ -202,13 +203,18 @@ impl Broker {
 }
 
 impl Topic {
-    /// Count the messages that `before` keeps although everybody is done with them, and `after` does not.
-    async fn history_between(&self, before: Option<Keep>, after: Option<Keep>) -> u64 {
+    /// Count the messages that `before` keeps although everybody is done with them, and `after` does not. Each comes with the
+    /// window of `dedupe`.
+    async fn history_between(
+        &self,
+        before: Option<(Keep, Option<Keep>)>,
+        after: Option<(Keep, Option<Keep>)>,
+    ) -> u64 {
         let needed = self.retention().lowest();
         let mut from = [needed; 2];
         for (from, keep) in from.iter_mut().zip([before, after]) {
-            if let Some(keep) = keep {
-                *from = self.kept_from(keep).await.min(needed);
+            if let Some((keep, window)) = keep {
+                *from = self.kept_with(keep, window).await.min(needed);
             }
         }
         let ranges = self.with_tail(|tail| tail.existing(from[0]..from[1].max(from[0])));

@@ -7,7 +7,7 @@
 //! | drop a segment | nobody needs it | |
 //! | regroup a segment's backlogs | they are scattered, and have rested a while or [readers ask](crate::regrouping) | each is read once |
 //! | clean a segment | most of it is dead, or when space is short, [any fair part](choice) | it can be dropped |
-//! | [evict](eviction) history | cleaning will not make enough room | publishes go on |
+//! | [evict](eviction) spare history | cleaning will not make enough room | publishes go on |
 //!
 //! Regrouping and cleaning are the same work of the [`cleaner`]. While a pass gets anywhere, the next follows at once.
 
@@ -119,8 +119,8 @@ pub(crate) async fn copy_forward(broker: Arc<Broker>, nth: usize, regroups: bool
 }
 
 impl Broker {
-    /// Keep the finished messages that any of `keeps` names, for channels that this node has yet to hear of. Like history,
-    /// they give way before the disk is full.
+    /// Keep the finished messages that any of `keeps` names, for channels that this node has yet to hear of. They
+    /// give way before the disk is full.
     pub fn await_channels(&self, keeps: Vec<Keep>) {
         *self.shared().kept_for_channels.lock() = keeps;
     }
@@ -131,13 +131,12 @@ impl Broker {
     }
 
     /// Whether the needed messages took less space than was still free, at the last pass. What is kept just in case has to go
-    /// long before any history that a user has asked for.
+    /// long before the disk is full.
     pub fn has_room_to_spare(&self) -> bool {
         self.has_room_to_spare.load(Ordering::Relaxed)
     }
 
-    /// Bytes left for other nodes' history. They run out before this node declines replicas, gives up its own history or
-    /// refuses publishes.
+    /// Bytes left for other nodes' history. They run out before this node declines replicas or refuses publishes.
     pub async fn room_for_history(&self) -> u64 {
         self.shared().store.free_bytes().await.saturating_sub(self.wanted_free(Whose::Others))
     }
@@ -269,6 +268,7 @@ impl Reclaimer {
         }
         if *space == Space::Plenty {
             broker.evictions.lock().below.clear();
+            broker.shared().admission.set_disk_remedy(None);
             return false;
         }
 

@@ -266,7 +266,7 @@ async fn history_stays_finished_when_its_fetch_is_interrupted() {
 
 /// The fetch would fail again and again, and the node would never get a replica.
 #[tokio::test]
-async fn lost_history_is_not_fetched_once_history_has_given_way_on_a_full_disk() {
+async fn lost_history_is_fetched_unless_the_disk_is_full() {
     let start = || Fixture::start(Limits::default());
     let (owner, replica) = (start().await, start().await);
     [&owner, &replica].into_iter().for_each(|node| follow(node, &[("t", "keep", "7d")]));
@@ -277,10 +277,14 @@ async fn lost_history_is_not_fetched_once_history_has_given_way_on_a_full_disk()
     slow.consume(1).await;
     replicate(&owner, &topic, &replica, (1, 4)).await;
 
-    for (has_given_way, fetched) in [(false, (1, 4)), (true, (2, 4))] {
-        let restored = start().await;
+    for (min_free_bytes, fetched) in [(0, (1, 4)), (1 << 60, (2, 4))] {
+        let journal = JournalConfig { segment_size: 1 << 20, min_free_bytes, ..JournalConfig::default() };
+        let restored = Fixture::open(owner.broker.shared().env.clone(), Limits::default(), journal).await;
+        while min_free_bytes > 0 && !restored.broker.is_disk_full() {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
         follow(&restored, &[("t", "keep", "7d")]);
-        restored.broker.evictions.lock().has_hit_own = has_given_way;
+        restored.broker.evictions.lock().has_hit_own = true;
         let lost = restored.broker.topic_lost(topic.name()).unwrap();
         lost.restore_channel(fast.channel.name());
         let missing = restored.broker.missing_from_topic(&lost, &mut greeting(&replica, &topic).1).await;

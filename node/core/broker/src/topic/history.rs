@@ -367,9 +367,19 @@ impl Topic {
         young.max(keep.bytes.map_or(0, |bytes| self.with_tail(|tail| tail.last_bytes(bytes, is_replica))))
     }
 
-    /// The same for history, which a quota may have cut.
+    /// The same for history, which covers the window of `dedupe` unless a quota has cut it.
     pub(crate) async fn history_from(&self, keep: Keep) -> u64 {
-        self.kept_from(keep).await.max(self.shared().quotas.floor(self.key()))
+        let window = self.shared().policies().kept_for_dedupe(self.name().as_str());
+        self.kept_with(keep, window).await.max(self.shared().quotas.floor(self.key()))
+    }
+
+    /// The lowest number that is kept for `keep`, or for the `window` of `dedupe`.
+    pub(crate) async fn kept_with(&self, keep: Keep, window: Option<Keep>) -> u64 {
+        let from = self.kept_from(keep).await;
+        match window.filter(|window| *window != keep && from > 0) {
+            Some(window) => from.min(self.kept_from(window).await),
+            None => from,
+        }
     }
 
     /// The messages on disk that the policy `keep` retains, finished or not.

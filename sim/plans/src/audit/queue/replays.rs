@@ -129,9 +129,24 @@ impl Case<'_> {
         let run = 0..=ledger.settled;
         let jumps = self.schedule.during(&run).filter(|(fault, _)| fault.kind == Kind::Clock);
         let error_ms: u64 = jumps.map(|(fault, _)| fault.by.as_millis() as u64).sum();
-        let may_evict = plan.policies.iter().any(|it| it.key == "quota" && it.matches_topic(topic))
-            || (0..plan.nodes.len()).any(|node| plan.disk_of(node).is_some())
+        let lacks_room = (0..plan.nodes.len()).any(|node| plan.disk_of(node).is_some())
             || self.schedule.any(&run, |fault| fault.kind == Kind::FillDisk);
+        // Only a replica evicts for lack of room. That shows once the owner does not serve its own history.
+        let needs_replica = |it: &Fault| {
+            it.kind.harms_disk()
+                || matches!(
+                    it.kind,
+                    Kind::Restart
+                        | Kind::Kill
+                        | Kind::PowerOff
+                        | Kind::Partition
+                        | Kind::Stall
+                        | Kind::FailDisk
+                        | Kind::HangDisk
+                )
+        };
+        let may_evict = plan.policies.iter().any(|it| it.key == "quota" && it.matches_topic(topic))
+            || (lacks_room && self.schedule.any(&run, needs_replica));
         let age_ms = ledger.settled.saturating_sub(self.publish.sent) + error_ms;
         !may_evict && plan.policy(topic, "keep").and_then(|value| span(&value)) > Some(age_ms)
     }

@@ -56,9 +56,24 @@ pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     if let Some(keep) = broker.policies().keep(topic.name().as_str()) {
         starts.push(topic.history_from(broker.shared().enforceable(keep)).await);
     }
-    let from = starts.into_iter().min();
-    retention.kept = from.map(|from| from.max(evicted_below(broker, topic.key())));
+    retention.kept = starts.into_iter().min();
+    let evicted = evicted_below(broker, topic.key());
+    if let Some(from) = retention.kept.as_mut().filter(|from| **from < evicted) {
+        // Since the eviction, `keep` may have been raised, or this node may have taken over.
+        *from = evicted.min(promised_from(broker, topic).await).max(*from);
+    }
     retention
+}
+
+/// The number from which `keep` or `dedupe` asks for a topic's finished messages. The node that serves it evicts none of them.
+pub(super) async fn promised_from(broker: &Broker, topic: &Topic) -> u64 {
+    let (policies, name) = (broker.policies(), topic.name().as_str());
+    let Some(keep) = policies.written_keep(name).or_else(|| policies.kept_for_dedupe(name)) else {
+        return u64::MAX;
+    };
+    // A node that is out of touch retains more, but only while it has room. One with a wrong clock knows no ages.
+    let is_clock_right = broker.shared().standing.lock().clock_ahead.is_none();
+    topic.history_from(Keep { age: keep.age.filter(|_| is_clock_right), ..keep }).await
 }
 
 /// The lowest number that is kept for channels of which this node has yet to hear. Keeping a few seconds more does no harm.
@@ -77,9 +92,10 @@ pub(super) async fn replica_retention(broker: &Broker, key: &TopicKey) -> Retent
     }
     let mut retention = Retention { redeliveries: 0, mark: u64::MAX, channels: Vec::new(), kept: None };
     let history = broker.policies().history(key.name().as_str());
-    let within_quota = history.map(|keep| (keep, broker.shared().quotas.floor(key)));
-    let keeps =
-        Vec::from_iter(within_quota.into_iter().chain(broker.kept_for_unheard(key).map(|keep| (keep, 0))));
+    let window = history.and(broker.policies().kept_for_dedupe(key.name().as_str()));
+    let asked = history.into_iter().chain(window.filter(|_| window != history));
+    let within_quota = asked.map(|keep| (keep, broker.shared().quotas.floor(key)));
+    let keeps = Vec::from_iter(within_quota.chain(broker.kept_for_unheard(key).map(|keep| (keep, 0))));
     let Some(topic) = keeps.first().and_then(|_| broker.replica_reader(key)) else { return retention };
 
     let mut from = u64::MAX;
