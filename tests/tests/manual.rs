@@ -17,6 +17,10 @@ const FIXED: &[(&str, &str)] = &[
     ("each name in IDENTIFY, such as `user_agent`", "identify::CLIENT_TEXT_MAX bytes"),
     ("delayed messages of a channel, for REQ", "config::DEFERRED_MAX"),
     ("delayed messages of a channel, for publishes", "config::DEFERRED_PUBLISHES_MAX"),
+    (
+        "[keys of `dedupe`](topics-reference.md#which-keys-dedupe-remembers), all topics",
+        "config::DEDUPE_KEYS_MAX",
+    ),
     ("messages waiting for one client to read them", "connection::OUTPUT_MAX bytes"),
     ("responses owed to a client", "connection::OWED_MAX"),
     ("a publish's wait for the [home](ordering.md#a-topics-home) of its topic", "messages::HOME_WAIT"),

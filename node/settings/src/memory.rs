@@ -7,6 +7,9 @@ const MIB: usize = 1024 * 1024;
 const BASE: usize = 48 * MIB;
 /// The least memory that a node is fitted to.
 pub(super) const MEMORY_MIN: usize = 64 * MIB;
+/// The keys of `dedupe` may take a quarter of the memory, at up to 100 bytes each. A topic numbers them in 32 bits.
+const MEMORY_PER_KEY: usize = 400;
+const KEYS_MAX: usize = 1 << 30;
 
 /// The most that the buffers take together, with the base.
 fn ceiling(Config { limits, journal, .. }: &Config) -> usize {
@@ -24,6 +27,7 @@ fn ceiling(Config { limits, journal, .. }: &Config) -> usize {
 
 /// Shrink the buffers for a node with `memory` bytes, except those whose setting `is_given`. Return whether that was needed.
 pub(super) fn fit(config: &mut Config, memory: usize, is_given: impl Fn(&str) -> bool) -> bool {
+    config.limits.max_dedupe_keys = (memory.max(MEMORY_MIN) / MEMORY_PER_KEY).min(KEYS_MAX);
     let (wanted, room) = (ceiling(&Config::default()) - BASE, memory.max(MEMORY_MIN) - BASE);
     if room >= wanted {
         return false;

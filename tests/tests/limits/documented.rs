@@ -82,6 +82,10 @@ const TESTS: &[(&str, &str)] = &[
         "their messages in flight, requeued or delayed",
         "limits::memory::publishes_are_refused_while_consumers_hold",
     ),
+    (
+        "[keys of `dedupe`](topics-reference.md#which-keys-dedupe-remembers), all topics",
+        "node/core/broker/src/tests/keys.rs::the_topic_with_most_keys_is_refused",
+    ),
     ("free disk space", "storage::data_directory::a_full_disk_refuses_publishes_and_recovers"),
     (
         "idle `#ephemeral` topics without a channel",

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bruit_tests::{
     Mesh, Node, Options,
-    command::said,
+    command::{asked, said},
     copies::{copying, start_again, wait_until_safe},
     homes::{home, home_row, homed, ids},
     messages::{first_deliveries, numbers, publish_once},
@@ -77,6 +77,30 @@ fn inherited_keys_end_with_their_topic() {
     assert!(publish_once(&mesh[0], "key")["id"].is_string());
     assert_eq!(publish_once(&mesh[1], "key")["duplicate"], true);
     mesh[0].consumer("t", "c", 1).collect(["key"]);
+}
+
+#[test]
+fn keys_that_fill_their_memory_stop_publishes_at_the_next_home_too_until_the_window_is_shorter() {
+    // That has room for 167,772 keys.
+    let options = Options::new().arg("--max-memory=64MiB");
+    let mut mesh = homed(copying(2, &options), &[("t", "dedupe=1h by body")]);
+    for bodies in numbers(0..170_000).chunks(10_000) {
+        mesh[0].http().post_ok("/mpub?topic=t", bodies.join("\n"));
+    }
+    let is_refused = |node: &Node| {
+        let reply = node.http().post("/pub?topic=t", "0");
+        assert_eq!(reply.status, 503, "{reply:?}");
+        reply.header("x-bruit-refused") == Some("full") && reply.text().contains("shorten the window")
+    };
+    assert!(mesh.iter().all(is_refused));
+    wait::until("doctor says so", || {
+        asked(&mesh[0], &["doctor", "-o", "json"]).stdout.contains("dedupe_full")
+    });
+
+    restart_home(&mut mesh);
+    wait::until("the next home has the keys", || is_refused(&mesh[0]));
+    said(&mesh[0], &["policy", "set", "t", "dedupe=1s by body"]);
+    wait::until("publishes resume", || mesh[0].http().post("/pub?topic=t", "new").status == 200);
 }
 
 #[test]

@@ -9,6 +9,8 @@ use bruit_wire::TopicName;
 const DEFERRED_PUBLISHES_MAX: usize = 1_000_000;
 /// Default for [`Limits::max_deferred`]. It is higher, so that producers leave room for consumers.
 const DEFERRED_MAX: usize = 4_000_000;
+/// Default for [`Limits::max_dedupe_keys`].
+const DEDUPE_KEYS_MAX: usize = 5_000_000;
 
 /// Default for [`Limits::max_staged`].
 const STAGED_MAX: usize = 64 * 1024 * 1024;
@@ -113,6 +115,8 @@ pub struct Limits {
     pub max_deferred_publishes: usize,
     /// Deferred messages of a channel that are not due yet. At the limit, a REQ with a delay is refused.
     pub max_deferred: usize,
+    /// Keys of `dedupe` in all topics, at up to 100 bytes of memory each. At the limit, the topics with most refuse publishes.
+    pub max_dedupe_keys: usize,
 }
 
 impl Limits {
@@ -170,6 +174,7 @@ impl Default for Limits {
             mem_queue_bytes: 256 * 1024 * 1024,
             max_deferred_publishes: DEFERRED_PUBLISHES_MAX,
             max_deferred: DEFERRED_MAX,
+            max_dedupe_keys: DEDUPE_KEYS_MAX,
         }
     }
 }

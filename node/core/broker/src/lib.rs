@@ -93,6 +93,7 @@ pub use self::{
     log::{
         chunk::{Chunk, Scattered},
         commits::{Commits, ReplicaRecords, Settled, Ticket},
+        key_room::HeldKeys,
         outbox::{Behind, Cargo, Outbox, Overdue, Parcel},
     },
     opening::{Opening, Tasks},
@@ -107,6 +108,7 @@ pub use self::{
     tasks::{
         bounds::{Loss, Sifted},
         dedupe_recovery::KeyAges,
+        key_expiry::KeyUsage,
     },
     topic::{
         Topic, TopicStats,

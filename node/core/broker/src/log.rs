@@ -7,6 +7,7 @@ pub(crate) mod commits;
 pub(crate) mod dedupe;
 pub(crate) mod gathering;
 pub(crate) mod hold;
+pub(crate) mod key_room;
 pub(crate) mod outbox;
 pub(crate) mod recent;
 pub(crate) mod rest;

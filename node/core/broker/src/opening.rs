@@ -25,14 +25,14 @@ use crate::{
     floors::Floors,
     full::Full,
     gaps::Gaps,
-    log::commits::Commits,
+    log::{commits::Commits, key_room::KeyRoom},
     quotas::Quotas,
     registry::{Broker, Checkpoints},
     regrouping::Regrouping,
     shared::Shared,
     tasks::{
-        bounds, checkpoints, committer::Committer, damage, dead_lettering, idle_topics, quotas, reclaim,
-        scrub,
+        bounds, checkpoints, committer::Committer, damage, dead_lettering, idle_topics, key_expiry, quotas,
+        reclaim, scrub,
     },
     timer::Timer,
     topic::Topic,
@@ -98,6 +98,7 @@ impl Broker {
             node,
             env: env.clone(),
             clock: clock.clone(),
+            key_room: KeyRoom::new(limits.max_dedupe_keys),
             limits,
             read_cache: ReadCache::new(journal.cache_bytes),
             regrouping: Regrouping::new(store.segment_size),
@@ -162,6 +163,7 @@ impl Broker {
         env.spawn_until(&exit, damage::run(Arc::clone(&broker)));
         env.spawn_until(&exit, quotas::run(Arc::clone(&broker)));
         env.spawn_until(&exit, idle_topics::run(Arc::clone(&broker)));
+        env.spawn_until(&exit, key_expiry::run(Arc::clone(&broker)));
         let (store, admission) = (Arc::clone(&shared.store), Arc::clone(&shared.admission));
         let (min_free, changed) = (shared.journal.min_free_bytes, Arc::clone(&shared.commits.changed));
         let upkeep = upkeep::keep(store, admission, min_free, changed, exit.clone());

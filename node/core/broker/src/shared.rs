@@ -29,7 +29,7 @@ use crate::{
     damage_reports::DamageReports,
     full::Full,
     gaps::Gaps,
-    log::{commits::Commits, stamps::StampCache},
+    log::{commits::Commits, key_room::KeyRoom, stamps::StampCache},
     quotas::Quotas,
     regrouping::Regrouping,
     timer::Timer,
@@ -68,6 +68,7 @@ pub(crate) struct Shared {
     pub(super) throttled: Arc<ChannelList>,
     pub(super) full: Full,
     pub(super) quotas: Quotas,
+    pub(super) key_room: Arc<KeyRoom>,
     /// The memory of ephemeral topics.
     pub(super) ephemeral: Meters,
     pub(super) gaps: Gaps,

@@ -8,6 +8,7 @@ pub(crate) mod damage;
 pub(crate) mod dead_lettering;
 pub(crate) mod dedupe_recovery;
 pub(crate) mod idle_topics;
+pub(crate) mod key_expiry;
 mod logs;
 pub(crate) mod quotas;
 pub(crate) mod reclaim;

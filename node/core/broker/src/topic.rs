@@ -22,7 +22,6 @@ use crate::{
     channel::Channel,
     log::{
         commits::{Change, CommitSource, Stored, Ticket},
-        dedupe::DedupeWindow,
         stage::{Stage, Staged},
     },
     shared::Shared,
@@ -38,6 +37,7 @@ mod events;
 mod figures;
 pub(crate) mod find;
 pub(crate) mod history;
+mod keys;
 mod late;
 mod memory;
 mod recovery;
@@ -133,7 +133,7 @@ impl Topic {
     fn build(key: TopicKey, shared: Arc<Shared>, next: u64, mut tail: Tail, is_restored: bool) -> Arc<Self> {
         let policies = shared.policies();
         let mut stage = Stage::new(shared.node, next);
-        stage.follow(policies.deduplication(key.name().as_str()), &shared.secret);
+        stage.follow(policies.deduplication(key.name().as_str()), &shared.secret, &shared.key_room);
         let stage = Mutex::new(stage);
         let number = shared.numbers.fetch_add(1, Ordering::Relaxed);
         tail.read_cache = shared.read_cache.of_topic(number);
@@ -190,7 +190,7 @@ impl Topic {
 
     /// Take and deliver messages as the policies say from now on.
     pub(super) fn follow_policies(&self, policies: &Policies) {
-        self.stage.lock().follow(policies.deduplication(self.name().as_str()), &self.shared.secret);
+        self.follow_dedupe(&mut self.stage.lock(), policies);
         self.syncs.store(self.shared.syncs(self.name(), policies), Ordering::Relaxed);
         self.entrance.follow(policies, self.name().as_str());
         let is_replicated = self.shared.replicates(&self.key, policies);
@@ -198,12 +198,6 @@ impl Topic {
             self.shared.request_resync(&self.key);
         }
         self.channels().iter().for_each(|channel| channel.follow_policies(policies));
-    }
-
-    pub(super) fn with_dedupe(&self, change: impl FnOnce(&mut DedupeWindow)) {
-        if let Some(dedupe) = &mut self.stage.lock().dedupe {
-            change(dedupe);
-        }
     }
 
     /// The ticket of what a batch takes from this topic.

@@ -316,6 +316,7 @@ impl HomeTerm {
         put_stamps(stamp.headers(), &mut new, &mut blocks);
 
         let topic = node.broker.topic_or_create(&self.topic)?;
+        topic.check_keys(self.inherited.read().count())?;
         let timestamp = node.broker.clock().timestamp();
         let is_unit = mode == Mode::Together;
         let staging = Staging { timestamp, admit: Admit::Client, charge, is_unit, signal: Some(signal) };

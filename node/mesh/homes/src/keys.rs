@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, Dedupe, Deduplication, Gate, KeyAges, Topic, millis};
+use bruit_broker::{Broker, Dedupe, Deduplication, Gate, HeldKeys, KeyAges, Topic, millis};
 use bruit_gossip::{Capability, NodeId, View};
 use bruit_replication::drain;
 use bruit_wire::{
@@ -35,8 +35,6 @@ use crate::{
     node::Node,
 };
 
-/// Most keys that a home inherits, as many as it remembers of its own.
-const INHERITED_MAX: usize = 1_000_000;
 /// Publishes wait while keys are added.
 const ADDED_AT_ONCE: usize = 1_000;
 /// Most messages and bytes that are read for one answer.
@@ -54,9 +52,18 @@ pub(crate) struct Inherited {
     until: Option<Instant>,
     /// The nodes that have told their keys, each with its [`Answer::ahead_ms`].
     heard: BTreeMap<NodeId, i64>,
+    /// The keys that count towards the node's limit. Those of its own messages do not, since the broker has them too.
+    held: Option<(NodeId, HeldKeys)>,
+    /// How many of them stop counting by which time.
+    ends: BTreeMap<Instant, usize>,
 }
 
 impl Inherited {
+    /// How many count towards the node's limit.
+    pub(crate) fn count(&self) -> usize {
+        self.held.as_ref().map_or(0, |(_, held)| held.count())
+    }
+
     /// For each message, the earlier one that it repeats. Empty if there are no earlier ones.
     pub(crate) fn find(
         &self,
@@ -90,8 +97,12 @@ impl Inherited {
         messages.iter().map(earlier).collect()
     }
 
-    /// Free the keys once all have run out. Return whether there may still be some.
+    /// Stop counting the keys that have run out, and free them once all have. Return whether there may still be some.
     pub(crate) fn expire(&mut self) -> bool {
+        while let Some(ended) = self.ends.first_entry().filter(|it| *it.key() <= Instant::now()) {
+            let count = ended.remove();
+            self.held.iter_mut().for_each(|(_, held)| held.set(held.count() - count));
+        }
         if self.until.is_some_and(|until| until <= Instant::now()) {
             *self = Self::default();
         }
@@ -113,15 +124,25 @@ impl Inherited {
         clocks.get(clocks.len() / 2).copied().unwrap_or_default()
     }
 
-    /// Of several messages with one key, as two homes may have, the first counts.
-    fn add(&mut self, &Told { hash, time, place, until }: &Told) {
-        if self.keys.len() >= INHERITED_MAX {
-            return;
+    /// Add keys of which the first ends last. Return how many were new.
+    fn add(&mut self, keys: &[Told]) -> usize {
+        let (before, me) = (self.keys.len(), self.held.as_ref().map(|(me, _)| *me));
+        let mut of_others = 0;
+        for &Told { hash, time, place, until } in keys {
+            let (known, known_until) = self.keys.entry((hash, time)).or_insert_with(|| {
+                of_others += usize::from(Some(place.owner) != me);
+                (place, until)
+            });
+            // Of several messages with one key, as two homes may have, the first counts.
+            if (place.term, place.sequence) < (known.term, known.sequence) {
+                (*known, *known_until) = (place, until);
+            }
         }
-        let (known, known_until) = self.keys.entry((hash, time)).or_insert((place, until));
-        if (place.term, place.sequence) < (known.term, known.sequence) {
-            (*known, *known_until) = (place, until);
+        if let Some(((_, held), first)) = self.held.as_mut().zip(keys.first()) {
+            held.set(held.count() + of_others);
+            *self.ends.entry(first.until).or_default() += of_others;
         }
+        self.keys.len() - before
     }
 }
 
@@ -176,7 +197,8 @@ pub(crate) async fn inherit(
             let ask_one = |node, other| ask_all_pages(node, other, question.clone());
             let answers = asking::for_each(&node, question.asked.iter().copied(), ask_one).await;
             if answers.iter().all(|(_, keys)| keys.is_ok()) {
-                let inherited = RwLock::new(Inherited { until, ..Inherited::default() });
+                let held = Some((node.mesh.node_id(), node.broker.hold_keys()));
+                let inherited = RwLock::new(Inherited { until, held, ..Inherited::default() });
                 learn(&inherited, answers);
                 return Ok(inherited.into_inner());
             }
@@ -231,6 +253,9 @@ struct Told {
 }
 
 /// Add the answers that have come, and take from each key the time by which its node's clock may be behind.
+///
+/// Of more keys than the node has room for, the oldest are left out. No repeat of them gets through: the topic refuses publishes
+/// until the oldest of the others has run out.
 fn learn(inherited: &RwLock<Inherited>, answers: Vec<(NodeId, io::Result<Answer>)>) {
     let answers = Vec::from_iter(answers.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))));
     let median = inherited.write().hear(&answers);
@@ -244,14 +269,17 @@ fn learn(inherited: &RwLock<Inherited>, answers: Vec<(NodeId, io::Result<Answer>
     let mut keys = Vec::from_iter(answers.into_iter().flat_map(corrected).filter(|key| key.until > now));
     keys.sort_by_key(|key| std::cmp::Reverse(key.until));
 
+    let mut room = inherited.read().held.as_ref().map_or(usize::MAX, |(_, held)| held.limit());
     for keys in keys.chunks(ADDED_AT_ONCE) {
-        let mut inherited = inherited.write();
-        keys.iter().for_each(|key| inherited.add(key));
+        room = room.saturating_sub(inherited.write().add(keys));
+        if room == 0 {
+            break;
+        }
     }
 }
 
 async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> io::Result<Answer> {
-    let mut answer = Answer::default();
+    let (mut answer, limit) = (Answer::default(), node.broker.hold_keys().limit());
     loop {
         let Keys { keys, next, clock_ms, times } = match other == node.mesh.node_id() {
             true => read(&node, &question).await?,
@@ -264,7 +292,12 @@ async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> 
             Some(Told { hash, time, place, until: answered.checked_add(Duration::from_millis(left_ms))? })
         }));
         answer.ahead_ms = clock_ms.wrapping_sub(node.env.wall_ms()).cast_signed();
-        if next <= question.from || answer.keys.len() >= 2 * INHERITED_MAX {
+        if answer.keys.len() / 2 > limit {
+            // No more are learnt.
+            answer.keys.sort_by_key(|key| std::cmp::Reverse(key.until));
+            answer.keys.truncate(limit);
+        }
+        if next <= question.from {
             return Ok(answer);
         }
         question.from = next;

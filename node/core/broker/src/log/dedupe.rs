@@ -19,12 +19,10 @@ use bruit_wire::nsq::Content;
 use hashbrown::{HashTable, hash_table::Entry};
 use siphasher::sip128::SipHasher13;
 
-/// Messages that a topic remembers. Beyond that, the oldest are forgotten early.
-pub(crate) const REMEMBERED_MAX: usize = 1_000_000;
+use super::key_room::HeldKeys;
 
-/// Messages to forget at once, if there are too many, and at most. The processor waits for the memory of several of them at
-/// the same time.
-const FORGOTTEN: (usize, usize) = (64, 4096);
+/// Most messages to forget at once, since publishes wait for that.
+const FORGOTTEN_MAX: usize = 4096;
 
 /// Most messages of one key with which a publish is compared. There are more than two only after failed writes or a new window.
 const COMPARED_MAX: usize = 16;
@@ -46,6 +44,7 @@ pub(crate) struct DedupeWindow {
     displaced: BTreeMap<([u64; 2], Option<NonZeroU64>), u32>,
     /// Publishes that repeated an earlier one.
     pub(crate) found: u64,
+    held: HeldKeys,
 }
 
 /// What tells a message from others.
@@ -82,9 +81,14 @@ struct TableEntry {
 }
 
 impl DedupeWindow {
-    pub(crate) fn new(policy: Arc<Deduplication>, secret: [u8; 16]) -> Self {
+    pub(crate) fn new(policy: Arc<Deduplication>, secret: [u8; 16], held: HeldKeys) -> Self {
         let (seen, times, places, displaced) = Default::default();
-        Self { policy, secret, seen, first: 0, times, places, displaced, found: 0 }
+        Self { policy, secret, seen, first: 0, times, places, displaced, found: 0, held }
+    }
+
+    /// How many messages it remembers.
+    pub(crate) const fn keys(&self) -> usize {
+        self.held.count()
     }
 
     /// Go on with another length of the window. It applies to the messages that are remembered too.
@@ -158,10 +162,8 @@ impl DedupeWindow {
 
     fn remember(&mut self, now: Moment, mark: Mark, message: Published) -> bool {
         let Published { hash, batch, .. } = message;
-        if self.seen.len() >= REMEMBERED_MAX
-            || self.seen.front().is_some_and(|seen| seen.until(self.policy.within) <= now.node)
-        {
-            self.forget_oldest(now.node);
+        if self.seen.front().is_some_and(|seen| seen.until(self.policy.within) <= now.node) {
+            self.forget_expired(now.node);
         }
         let (seen, first, tag) = (&self.seen, self.first, tag(hash));
         let number = first.wrapping_add(seen.len() as u32);
@@ -184,6 +186,7 @@ impl DedupeWindow {
             self.times.push_back(mark.time);
         }
         self.seen.push_back(message);
+        self.held.set(self.seen.len());
         true
     }
 
@@ -205,12 +208,10 @@ impl DedupeWindow {
         *self.times.get(number.wrapping_sub(self.first) as usize)?
     }
 
-    /// Forget messages whose time is over, or some if there are too many.
-    fn forget_oldest(&mut self, now: u64) {
-        let surplus = if self.seen.len() >= REMEMBERED_MAX { FORGOTTEN.0 } else { 0 };
-        let oldest = self.seen.iter().take(FORGOTTEN.1).enumerate();
-        let count =
-            oldest.take_while(|(at, seen)| *at < surplus || seen.until(self.policy.within) <= now).count();
+    /// Forget messages whose time is over. Return whether there may be more of those.
+    pub(crate) fn forget_expired(&mut self, now: u64) -> bool {
+        let oldest = self.seen.iter().take(FORGOTTEN_MAX);
+        let count = oldest.take_while(|seen| seen.until(self.policy.within) <= now).count();
         for oldest in self.seen.drain(..count) {
             let (number, time) = (self.first, self.times.pop_front().flatten());
             // A later message with the same key may have taken the place.
@@ -223,6 +224,16 @@ impl DedupeWindow {
             }
             self.first = number.wrapping_add(1);
         }
+
+        let left = self.seen.len();
+        self.held.set(left);
+        // Other topics may take the room now.
+        if self.seen.capacity() > 4 * left.max(FORGOTTEN_MAX) {
+            self.seen.shrink_to(2 * left);
+            self.times.shrink_to(2 * left);
+            self.places.shrink_to(2 * left, |place| spread(place.tag));
+        }
+        count == FORGOTTEN_MAX
     }
 }
 
@@ -240,12 +251,13 @@ const fn spread(tag: u32) -> u64 {
 mod tests {
     use proptest::prelude::*;
 
-    use super::*;
+    use super::{super::key_room::KeyRoom, *};
 
     const STARTED: u64 = 1_800_000_000_000;
 
     fn dedupe(within: u64) -> DedupeWindow {
-        DedupeWindow::new(Arc::new(Deduplication::parse(&format!("{within}ms by body")).unwrap()), [7; 16])
+        let policy = Arc::new(Deduplication::parse(&format!("{within}ms by body")).unwrap());
+        DedupeWindow::new(policy, [7; 16], KeyRoom::new(10).hold())
     }
 
     const fn at(node: u64) -> Moment {
@@ -329,14 +341,15 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_are_forgotten_beyond_the_limit() {
+    fn keys_are_forgotten_only_by_their_window_and_then_free_their_memory() {
         let mut dedupe = dedupe(1_000);
-        for key in 0..=REMEMBERED_MAX as u64 {
+        for key in 0..1_000_100 {
             dedupe.add(at(5), direct(key), 1, 0);
         }
-        let forgotten = FORGOTTEN.0 as u64;
-        assert_eq!([forgotten - 1, forgotten].map(|key| batch_of(&dedupe, 5, key)), [None, Some(1)]);
-        let left = REMEMBERED_MAX + 1 - FORGOTTEN.0;
-        assert_eq!((dedupe.seen.len(), dedupe.places.len()), (left, left));
+        assert!(!dedupe.forget_expired(1_004));
+        assert_eq!((batch_of(&dedupe, 1_004, 0), dedupe.keys()), (Some(1), 1_000_100));
+        while dedupe.forget_expired(1_005) {}
+        assert_eq!((dedupe.keys(), dedupe.places.len()), (0, 0));
+        assert!(dedupe.seen.capacity() <= 4 * FORGOTTEN_MAX);
     }
 }

@@ -11,7 +11,7 @@ use bruit_wire::{
 };
 use bytes::BytesMut;
 
-use super::dedupe::DedupeWindow;
+use super::{dedupe::DedupeWindow, key_room::KeyRoom};
 
 /// A record takes no further publish once it holds this many bytes. This bounds what one damaged byte can cost.
 const RECORD_SOFT_MAX: usize = 256 * 1024;
@@ -66,10 +66,17 @@ impl Stage {
     }
 
     /// Leave out publishes that repeat an earlier one, or no longer.
-    pub(crate) fn follow(&mut self, policy: Option<Arc<Deduplication>>, secret: &[u8; 16]) {
+    pub(crate) fn follow(
+        &mut self,
+        policy: Option<Arc<Deduplication>>,
+        secret: &[u8; 16],
+        room: &Arc<KeyRoom>,
+    ) {
         match (&mut self.dedupe, policy) {
             (Some(window), Some(policy)) if window.policy.keys == policy.keys => window.resize(policy),
-            (window, policy) => *window = policy.map(|policy| Box::new(DedupeWindow::new(policy, *secret))),
+            (window, policy) => {
+                *window = policy.map(|policy| Box::new(DedupeWindow::new(policy, *secret, room.hold())))
+            }
         }
     }
 

@@ -11,12 +11,7 @@ use bruit_policy::{Dedupe, Gate};
 use bruit_wire::nsq::{self, MessageView};
 use bytes::Bytes;
 
-use crate::{
-    log::dedupe::{Mark, REMEMBERED_MAX},
-    registry::Broker,
-    shared::Shared,
-    topic::Topic,
-};
+use crate::{log::dedupe::Mark, registry::Broker, shared::Shared, topic::Topic};
 
 /// Bytes of the journal to read at once.
 const READ: usize = 4 * 1024 * 1024;
@@ -113,14 +108,23 @@ impl Recovery {
         if let Some((sequence, message)) = last {
             self.newest = self.newest.max((sequence, self.topic.ahead_ms(&message)));
         }
+        if self.keys.len() / 2 > self.topic.shared().limits.max_dedupe_keys {
+            self.keep_newest();
+        }
+    }
+
+    /// Sort the keys, and leave out those beyond the node's limit, as after it was lowered. No repeat of them gets through: the
+    /// topic refuses publishes until the oldest of the others has expired.
+    fn keep_newest(&mut self) {
+        // The cleaner may have moved older messages behind newer ones.
+        self.keys.sort_unstable_by_key(|(sequence, ..)| *sequence);
+        self.keys.drain(..self.keys.len().saturating_sub(self.topic.shared().limits.max_dedupe_keys));
     }
 
     fn finish(mut self) {
+        self.keep_newest();
         let clock = &self.topic.shared().clock;
         let now = Moment { node: clock.now(), wall: clock.wall() };
-        // The cleaner may have moved older messages behind newer ones.
-        self.keys.sort_unstable_by_key(|(sequence, ..)| *sequence);
-
         let mut ages = KeyAges::at(now.wall);
         let newest_first = self.keys.into_iter().rev().filter_map(|(sequence, mark, published, ahead_ms)| {
             let age_ms = ages.of_previous(published.saturating_sub(ahead_ms.max(self.newest.1)))?;
@@ -160,9 +164,7 @@ impl Topic {
     /// are read.
     async fn recent_runs(&self, within: u64) -> Vec<Run> {
         let since_ms = self.shared().clock.wall().saturating_sub(within);
-        let first = self.last(REMEMBERED_MAX as u64);
-        let mut runs: Vec<Run> =
-            self.with_tail(|tail| tail.runs().filter(|run| run.span.end() > first).copied().collect());
+        let mut runs: Vec<Run> = self.with_tail(|tail| tail.runs().copied().collect());
 
         let mut old = 0;
         let mut young = runs.len();
@@ -200,10 +202,9 @@ impl Topic {
         Gate::ahead_ms(newest.headers).max(future_ms)
     }
 
-    /// The number at which the messages of the last `within` ms begin, as many as `dedupe` remembers.
+    /// The number at which the messages of the last `within` ms begin.
     pub async fn first_recent(&self, within: u64) -> u64 {
-        let since = self.sequence_at(self.shared().clock.wall().saturating_sub(within)).await;
-        since.max(self.last(REMEMBERED_MAX as u64))
+        self.sequence_at(self.shared().clock.wall().saturating_sub(within)).await
     }
 
     /// Read [those messages](Self::first_recent), in batches with their numbers.

@@ -13,6 +13,7 @@ mod ephemeral;
 mod failover;
 mod filtered_dead;
 mod history;
+mod keys;
 mod late;
 mod limits;
 mod model;

@@ -259,7 +259,7 @@ impl Topic {
         self.renew(0, lasting);
         let mut stage = self.stage.lock();
         stage.dedupe = None;
-        stage.follow(self.shared.policies().deduplication(self.name().as_str()), &self.shared.secret);
+        self.follow_dedupe(&mut stage, &self.shared.policies());
     }
 
     /// Drop the messages below `end` and all channels but the `lasting` ones, as if the topic had been deleted there.

@@ -244,6 +244,7 @@ impl Topic {
         }
         if admit != Admit::Checked {
             self.shared().full.check(self.name())?;
+            self.check_keys(0)?;
         }
         if self.is_journalled() {
             match self.shared().admission.check() {

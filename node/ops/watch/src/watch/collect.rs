@@ -119,6 +119,8 @@ impl Watch {
             admission: self.admission_report(),
             secrets: self.secrets_report(),
             tight_quotas: self.broker.quotas().into_iter().filter(|it| it.is_nearly_full()).collect(),
+            nsqd_backlog: self.nsqd_backlog.lock().clone(),
+            tight_keys: self.broker.tight_keys(),
             full_channels: full
                 .map(|(topic, channel, lasted)| {
                     (topic.to_string(), channel.to_string(), lasted.as_millis() as u64)

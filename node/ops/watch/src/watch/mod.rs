@@ -124,6 +124,8 @@ pub struct Watch {
     incidents: Mutex<Incidents>,
     secrets: OnceLock<secrets::Secrets>,
     admission: OnceLock<admission::Watched>,
+    /// See [`Self::set_nsqd_backlog`].
+    nsqd_backlog: Mutex<Option<String>>,
     skews: LogThrottle,
 }
 
@@ -164,6 +166,7 @@ impl Watch {
             incidents: Mutex::default(),
             secrets: OnceLock::new(),
             admission: OnceLock::new(),
+            nsqd_backlog: Mutex::default(),
             skews: LogThrottle::default(),
         });
         env.background.spawn(Box::pin(Arc::clone(&watch).run(exit)));
@@ -174,6 +177,12 @@ impl Watch {
     #[doc(hidden)]
     pub fn measure_relays(&self, relays: &Arc<Relays>) {
         self.relays.get_or_init(|| Arc::clone(relays));
+    }
+
+    /// Report the messages that an nsqd has left and nobody delivers, in the rest of a sentence about this node.
+    #[doc(hidden)]
+    pub fn set_nsqd_backlog(&self, says: Option<String>) {
+        *self.nsqd_backlog.lock() = says;
     }
 
     async fn run(self: Arc<Self>, exit: Exiting) {

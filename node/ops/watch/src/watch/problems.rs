@@ -193,6 +193,9 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
         "certificate_expiring" => format!("{node} no longer has a certificate that is about to expire"),
         "quota_full" => format!("{queue} no longer takes most of a full quota"),
         "quota_low" => format!("{queue} no longer takes most of a nearly full quota"),
+        "dedupe_full" => format!("{node} has room for keys of dedupe again"),
+        "dedupe_low" => format!("{node} no longer warns about its keys of dedupe"),
+        "nsqd_backlog" => format!("{node} no longer has messages that an nsqd has left"),
         "dead_letters" => format!("{queue} has no new dead letters"),
         trouble => format!("{queue} is no longer {trouble}"),
     };

@@ -273,6 +273,12 @@ pub struct HostFigures {
     /// The quotas that are nearly used up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) tight_quotas: Vec<bruit_broker::QuotaUsage>,
+    /// Which messages of an nsqd lie in its directory without having been taken over, and what to do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) nsqd_backlog: Option<String>,
+    /// The keys of `dedupe`, if they take most of their memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) tight_keys: Option<bruit_broker::KeyUsage>,
     /// Topics that refuse publishes, each with a full channel and for how many ms that has been full.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) full_channels: Vec<(String, String, u64)>,

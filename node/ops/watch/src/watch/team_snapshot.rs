@@ -65,6 +65,10 @@ impl Snapshot {
         for node in self.nodes.iter_mut().chain(&mut self.stopped) {
             node.buffers.retain(|row| row.owner == owner);
             node.figures.tight_quotas.retain(|quota| team.owns(&quota.pattern, ""));
+            node.figures
+                .tight_keys
+                .take_if(|it| !it.largest.as_ref().is_some_and(|it| team.owns(it.as_str(), "")));
+            node.figures.nsqd_backlog = None;
             node.figures.foreign_sender = None;
             node.figures.admission = Default::default();
             node.homeless.retain(|topic| team.sees(topic));

@@ -41,6 +41,8 @@ pub(super) fn served(mesh: &Snapshot, outcome: &mut Outcome) {
         named.insert(&node.id);
     }
     for node in mesh.answering() {
+        let left = node.figures.nsqd_backlog.clone();
+        outcome.findings.extend(left.map(|says| node.finding(Severity::Warn, "nsqd_backlog", says, None)));
         let idle = node.lapses.iter().flat_map(|lapses| &lapses.unserved);
         for copies in idle.filter(|copies| !named.contains(&copies.owner)) {
             let messages = counted(copies.lapse.messages, "unread message");

@@ -1,13 +1,14 @@
-//! The condition that topics have room: no quota is nearly used up, and no full channel keeps refusing publishes.
+//! The condition that topics have room: no quota is nearly used up, nor the memory for keys of `dedupe`, and no full channel keeps refusing publishes.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use bruit_broker::QuotaUsage;
+use bruit_broker::{KeyUsage, QuotaUsage};
+use bruit_wire::human::counted;
 
 use super::Outcome;
 use crate::watch::{
     findings::{Finding, Severity},
-    snapshot::Snapshot,
+    snapshot::{NodeRow, Snapshot},
 };
 
 /// Each quota and channel is named once, with the node on which it is worst.
@@ -17,6 +18,7 @@ pub(super) fn left(mesh: &Snapshot, outcome: &mut Outcome) {
     for node in mesh.answering() {
         quotas.extend(node.figures.tight_quotas.iter().map(|quota| (quota, &node.host)));
         channels.extend(&node.figures.full_channels);
+        outcome.findings.extend(node.figures.tight_keys.as_ref().map(|usage| of_keys(usage, node)));
     }
 
     // Nodes of 0.4.0 also report those that history fills.
@@ -40,6 +42,20 @@ pub(super) fn left(mesh: &Snapshot, outcome: &mut Outcome) {
             ..Finding::default()
         });
     }
+}
+
+fn of_keys(KeyUsage { keys, limit, largest }: &KeyUsage, node: &NodeRow) -> Finding {
+    // At the limit, each key that expires lets one publish through.
+    let (severity, kind, then) = match *keys >= limit - limit / 100 {
+        true => (Severity::Bad, "dedupe_full", "Publishes are refused until some expire"),
+        false => (Severity::Warn, "dedupe_low", "Publishes will be refused then"),
+    };
+    let most = largest.as_ref().map(|topic| format!(", most of them in {topic}")).unwrap_or_default();
+    let (keys, limit) = (counted(*keys as u64, "key"), counted(*limit as u64, "key"));
+    let says = format!(
+        "remembers {keys} for dedupe{most}, and is full at {limit}. {then}: shorten the window, or raise --max-memory."
+    );
+    node.finding(severity, kind, says, None)
 }
 
 fn of_quota(quota: &QuotaUsage, host: &str) -> Option<Finding> {
