@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bruit_env::{DirLock, Env};
+use bruit_env::{DirEntry, DirLock, Env};
 use bruit_gossip::{Identity, IdentityError, NodeId};
 use bruit_journal::{
     numbering::forked_id,
@@ -18,8 +18,10 @@ const LOCK: &str = "lock";
 const IDENTITY: &str = Identity::FILE;
 /// File in which nsqd keeps its topics and channels.
 pub(crate) const TOPICS_OF_NSQD: &str = "nsqd.dat";
-/// File that exists from the first start until nsqd's topics are in the journal, so that a crash in between loses
-/// none.
+/// Follows the name of a queue in the names of nsqd's other files.
+pub(crate) const QUEUE_OF_NSQD: &str = ".diskqueue.";
+/// File that exists from the first start until nsqd's queues are in the journal, so that a crash in between loses
+/// none. It holds the identity of that start.
 pub(crate) const TO_TAKE_OVER: &str = "nsqd.dat.unread";
 /// Longest identity file, bytes.
 const IDENTITY_MAX: usize = 4096;
@@ -67,6 +69,27 @@ pub enum DataError {
         /// What is wrong with it.
         reason: String,
     },
+    /// Nor can the messages in one of its files.
+    #[error(
+        "cannot take over {path}: {reason}; fix that, or move the files {queue}{QUEUE_OF_NSQD}* away to begin without \
+         their messages"
+    )]
+    Backlog {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+        /// The name of its queue.
+        queue: String,
+    },
+    /// This node cannot store what that nsqd has left.
+    #[error("cannot take over the queues of the nsqd in {path}: {reason}; its files are unchanged")]
+    NotTakenOver {
+        /// The directory.
+        path: PathBuf,
+        /// Why not, and what to do.
+        reason: String,
+    },
 }
 
 impl DataDirectory {
@@ -94,11 +117,12 @@ fn random_identity(env: &Env) -> Identity {
 }
 
 /// Lock the directory `path`, creating it if needed, and read the node's identity. A new directory gets a random
-/// identity. Each start counts as a new generation.
+/// identity. Each start counts as a new generation. A node `may_take_over` what an nsqd has left, unlike a
+/// sidecar's buffer.
 ///
 /// # Errors
 /// Another node is using the directory, the disk reports an error, or the identity is damaged.
-pub(crate) async fn open(env: &Env, path: &Path) -> Result<DataDirectory, DataError> {
+pub(crate) async fn open(env: &Env, path: &Path, may_take_over: bool) -> Result<DataDirectory, DataError> {
     let unusable = |path: PathBuf| move |error| DataError::Unusable { path, error };
     env.disk.create_dir_all(path).await.map_err(unusable(path.to_owned()))?;
     let lock = env.disk.lock(path.join(LOCK)).await.map_err(|error| match error.kind() {
@@ -107,41 +131,50 @@ pub(crate) async fn open(env: &Env, path: &Path) -> Result<DataDirectory, DataEr
     })?;
     let file = path.join(IDENTITY);
     let known = env.disk.read_small(path, IDENTITY, IDENTITY_MAX).await.map_err(unusable(file.clone()))?;
-    let mut previous_generation = None;
-    let identity = match known {
-        Some(bytes) => {
-            let before = Identity::from_bytes(&bytes);
-            let before = before.map_err(|error| DataError::Identity { path: file.clone(), error })?;
-            let files = env.disk.list(path).await.map_err(unusable(path.to_owned()))?;
-            match files
-                .iter()
-                .any(|file| matches!(kind_of(&file.name), FileKind::Segment(_) | FileKind::Checkpoint(_)))
-            {
-                true => {
-                    previous_generation = Some(before.generation);
-                    before.restarted(env.wall_ms())
-                }
-                false => {
-                    tracing::warn!(
-                        "{} has no journal any more, so this is a new node: message ids of the old one are not used again",
-                        path.display()
-                    );
-                    random_identity(env)
-                }
-            }
-        }
-        None => {
-            let nsqd =
-                env.disk.read_small(path, TOPICS_OF_NSQD, 1).await.map_err(unusable(path.to_owned()))?;
-            if nsqd.is_some() {
-                let noted = env.disk.replace_small(path, TO_TAKE_OVER, b"nsqd.dat\n").await;
-                noted.map_err(unusable(path.join(TO_TAKE_OVER)))?;
-            }
-            random_identity(env)
-        }
-    };
+    let mut files = env.disk.list(path).await.map_err(unusable(path.to_owned()))?;
+    let unread = env.disk.read_small(path, TO_TAKE_OVER, IDENTITY_MAX).await;
+    let unread = unread.map_err(unusable(path.join(TO_TAKE_OVER)))?;
+    // Every start changes the identity. So the last one has ended while it took over, and has served nobody.
+    let was_interrupted = unread.is_some() && unread == known;
+    if was_interrupted {
+        remove_journal(env, path, &mut files).await.map_err(unusable(path.to_owned()))?;
+    }
+    let has_journal = files.iter().any(is_of_journal);
+    let is_of_nsqd = |file: &DirEntry| file.name == TOPICS_OF_NSQD || file.name.contains(QUEUE_OF_NSQD);
+    let takes_over = may_take_over
+        && !has_journal
+        && (unread.is_some() || (known.is_none() && files.iter().any(is_of_nsqd)));
+
+    let before = known.map(|bytes| Identity::from_bytes(&bytes)).transpose();
+    let before = before.map_err(|error| DataError::Identity { path: file.clone(), error })?;
+    if before.is_some() && !has_journal && !takes_over {
+        tracing::warn!(
+            "{} has no journal any more, so this is a new node: message ids of the old one are not used again",
+            path.display()
+        );
+    }
+    let before = before.filter(|_| has_journal);
+    let identity = before.map_or_else(|| random_identity(env), |before| before.restarted(env.wall_ms()));
+    if takes_over {
+        let noted = env.disk.replace_small(path, TO_TAKE_OVER, &identity.to_bytes()).await;
+        noted.map_err(unusable(path.join(TO_TAKE_OVER)))?;
+    }
     write_identity(env, path, identity).await.map_err(unusable(file))?;
-    Ok(DataDirectory { identity, previous_generation, _lock: lock })
+    Ok(DataDirectory { identity, previous_generation: before.map(|it| it.generation), _lock: lock })
+}
+
+fn is_of_journal(file: &DirEntry) -> bool {
+    matches!(kind_of(&file.name), FileKind::Segment(_) | FileKind::Checkpoint(_))
+}
+
+/// Remove the journal from the disk, and from the list of `files`. Its spare files may hold old records.
+async fn remove_journal(env: &Env, dir: &Path, files: &mut Vec<DirEntry>) -> io::Result<()> {
+    let goes = |file: &DirEntry| is_of_journal(file) || matches!(kind_of(&file.name), FileKind::Spare(_));
+    for file in files.iter().filter(|file| goes(file)) {
+        env.disk.remove(&dir.join(&file.name)).await?;
+    }
+    files.retain(|file| !goes(file));
+    env.disk.sync_dir(dir).await
 }
 
 /// Replace the identity, also on a full disk: consumers can only empty a node that runs.

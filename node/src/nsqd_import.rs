@@ -1,25 +1,26 @@
-//! Taking over the data directory of an nsqd: its topics, channels and pauses, at the first start on it.
+//! Taking over the data directory of an nsqd: its topics, channels, pauses and messages, at the first start on it.
 //!
-//! Otherwise, a message published before the consumers are back would reach only the first channel. Messages
-//! stored by nsqd are not read; the log names their queues at every start.
+//! nsqd stores a message once for each channel. Here a topic has one log, so the backlog of each channel is appended to it, and
+//! finished in all other channels. What the topic itself holds comes last, and goes to all.
+//!
+//! Nothing is served before all that is synced. After a crash, [`data::open`](crate::data::open) begins with an empty journal.
 
-use std::path::Path;
+mod diskqueue;
+pub(crate) mod leftovers;
 
-use bruit_broker::{Broker, Refused, Ticket};
-use bruit_env::{DirEntry, Env, Open};
-use bruit_wire::{ChannelName, TopicName};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+use bruit_broker::{Broker, RangeSet, Refused, Topic, is_dead_letter_channel};
+use bruit_config::Config;
+use bruit_env::Env;
+use bruit_wire::{ChannelName, TopicName, human};
 use serde::Deserialize;
 
+use self::diskqueue::Backlog;
 use crate::data::{DataError, TO_TAKE_OVER, TOPICS_OF_NSQD};
 
 /// Largest file of topics that is read, bytes. 100,000 topics with ten channels each take about half.
 const METADATA_MAX: usize = 128 << 20;
-/// Separates a queue's name from the rest of the file name.
-const QUEUE: &str = ".diskqueue.";
-/// Longest index of a queue, bytes: it holds five numbers.
-const QUEUE_INDEX_MAX: usize = 256;
-/// Most queues named in the log.
-const NAMED_MAX: usize = 10;
 
 #[derive(Deserialize)]
 struct Metadata {
@@ -36,95 +37,162 @@ struct Entry {
     channels: Option<Vec<Self>>,
 }
 
-/// Create the topics and channels that an nsqd left, unless that was done before, and log which queues still hold
-/// messages. Call this before the mesh follows the broker.
+/// What an nsqd had of one topic.
+#[derive(Default)]
+struct Found {
+    is_paused: bool,
+    /// Each with whether it is paused.
+    channels: BTreeMap<ChannelName, bool>,
+    of_channels: Vec<(ChannelName, Backlog)>,
+    of_topic: Option<Backlog>,
+}
+
+/// Copies messages into a broker.
+struct Importer<'a> {
+    env: &'a Env,
+    config: &'a Config,
+    broker: &'a Broker,
+    messages: u64,
+}
+
+/// Take over what an nsqd has left, unless that was done before. Call this before the mesh follows the broker.
 ///
 /// # Errors
-/// The file of topics cannot be read or parsed, or a topic cannot be created.
-pub(crate) async fn run(env: &Env, dir: &Path, broker: &Broker) -> Result<(), DataError> {
-    let unusable = |error| DataError::Unusable { path: dir.join(TOPICS_OF_NSQD), error };
+/// One of its files cannot be read, or its queues cannot be stored.
+pub(crate) async fn run(env: &Env, config: &Config, broker: &Broker) -> Result<(), DataError> {
+    let dir = &config.data_path;
+    let unusable = |error| DataError::Unusable { path: dir.clone(), error };
     let listed = env.disk.list(dir).await.map_err(unusable)?;
-    if let Some(warning) = backlog(env, dir, &listed).await {
-        tracing::warn!("{warning}");
-    }
     if !listed.iter().any(|entry| entry.name == TO_TAKE_OVER) {
         return Ok(());
     }
-    if let Some(text) = env.disk.read_small(dir, TOPICS_OF_NSQD, METADATA_MAX).await.map_err(unusable)? {
-        let foreign = |reason: String| DataError::Foreign { path: dir.join(TOPICS_OF_NSQD), reason };
-        let metadata: Metadata = serde_json::from_slice(&text).map_err(|error| foreign(error.to_string()))?;
-        let topics = metadata.topics.unwrap_or_default();
-        let (count, ticket) = make(broker, &topics).map_err(|refused| foreign(refused.to_string()))?;
-        broker.settled(ticket).await.map_err(|refused| foreign(refused.to_string()))?;
-        tracing::info!(
-            "took over {count} topics and channels of an nsqd from {}",
-            dir.join(TOPICS_OF_NSQD).display()
-        );
+
+    let mut topics = read_topics(env, dir).await?;
+    let mut bytes = 0_u64;
+    for queue in diskqueue::list(dir, &listed) {
+        let backlog = queue.backlog(env).await?;
+        bytes = bytes.saturating_add(backlog.bytes());
+        add_backlog(&mut topics, backlog)?;
     }
+    if bytes > 0 {
+        let size = human::bytes(bytes);
+        let needed = bytes.saturating_add(config.journal.min_free_bytes);
+        if env.disk.free_bytes(dir).await.is_ok_and(|free| free < needed) {
+            let reason = format!("its messages need {size} beside --min-free-disk: free some space");
+            return Err(DataError::NotTakenOver { path: dir.clone(), reason });
+        }
+        tracing::info!("taking over {size} of messages that an nsqd has left");
+    }
+
+    let (count, mut importer) = (topics.len() as u64, Importer { env, config, broker, messages: 0 });
+    for (name, found) in topics {
+        importer.topic(&name, found).await?;
+    }
+    broker.settled(broker.barrier()).await.map_err(|why| importer.refused(&why))?;
+    leftovers::note_imported(env, dir, diskqueue::list(dir, &listed).iter()).await.map_err(unusable)?;
     env.disk.remove(&dir.join(TO_TAKE_OVER)).await.map_err(unusable)?;
-    env.disk.sync_dir(dir).await.map_err(unusable)
+    env.disk.sync_dir(dir).await.map_err(unusable)?;
+    tracing::info!(
+        "took over {} and {} of an nsqd. Its files *.diskqueue.* in {} are no longer needed",
+        human::counted(count, "topic"),
+        human::counted(importer.messages, "message"),
+        dir.display()
+    );
+    Ok(())
 }
 
-/// Create topics and their channels. Return their number, and a ticket for when they are durable.
-fn make(broker: &Broker, topics: &[Entry]) -> Result<(usize, Ticket), Refused> {
-    let mut count = 0;
-    for entry in topics {
+/// The topics and channels in nsqd's list.
+async fn read_topics(env: &Env, dir: &Path) -> Result<BTreeMap<TopicName, Found>, DataError> {
+    let foreign = |reason: String| DataError::Foreign { path: dir.join(TOPICS_OF_NSQD), reason };
+    let text = env.disk.read_small(dir, TOPICS_OF_NSQD, METADATA_MAX).await;
+    let Some(text) = text.map_err(|error| foreign(error.to_string()))? else { return Ok(BTreeMap::new()) };
+    let metadata: Metadata = serde_json::from_slice(&text).map_err(|error| foreign(error.to_string()))?;
+
+    let mut topics = BTreeMap::new();
+    for entry in metadata.topics.into_iter().flatten() {
         let Ok(name) = TopicName::new(&entry.name) else {
             tracing::warn!("left out the topic {:?} of an nsqd: its name is not valid", entry.name);
             continue;
         };
-        let topic = broker.topic_or_create(&name)?;
-        count += 1;
-        for entry in entry.channels.iter().flatten() {
+        let mut found = Found { is_paused: entry.paused, ..Found::default() };
+        for entry in entry.channels.into_iter().flatten() {
             let Ok(channel) = ChannelName::new(&entry.name) else {
                 tracing::warn!("left out the channel {:?} of {name}: its name is not valid", entry.name);
                 continue;
             };
-            let channel = topic.channel_or_create(&channel)?;
-            count += 1;
-            if entry.paused {
+            found.channels.insert(channel, entry.paused);
+        }
+        topics.insert(name, found);
+    }
+    Ok(topics)
+}
+
+/// Add a queue that has messages. Its name counts even if nsqd's list lacks it.
+fn add_backlog(topics: &mut BTreeMap<TopicName, Found>, backlog: Backlog) -> Result<(), DataError> {
+    if backlog.bytes() == 0 {
+        return Ok(());
+    }
+    let unfit = || backlog.queue.unreadable("meta", "no queue can have this name here, so rename its files");
+    let name = &backlog.queue.name;
+    let (topic, channel) =
+        name.split_once(':').map_or((name.as_str(), None), |(topic, it)| (topic, Some(it)));
+    let found = topics.entry(TopicName::new(topic).map_err(|_| unfit())?).or_default();
+    let Some(channel) = channel else {
+        found.of_topic = Some(backlog);
+        return Ok(());
+    };
+    // A channel for dead letters gets nothing from its topic.
+    let channel =
+        ChannelName::new(channel).ok().filter(|it| !is_dead_letter_channel(it)).ok_or_else(unfit)?;
+    found.channels.entry(channel.clone()).or_default();
+    found.of_channels.push((channel, backlog));
+    Ok(())
+}
+
+impl Importer<'_> {
+    async fn topic(&mut self, name: &TopicName, found: Found) -> Result<(), DataError> {
+        let topic = self.broker.topic_or_create(name).map_err(|why| self.refused(&why))?;
+        for (name, is_paused) in &found.channels {
+            let channel = topic.channel_or_create(name).map_err(|why| self.refused(&why))?;
+            if *is_paused {
                 topic.set_channel_paused(&channel, true);
             }
         }
-        if entry.paused {
+
+        let before = self.messages;
+        for (name, backlog) in found.of_channels {
+            let numbers = self.append(&topic, backlog).await?;
+            for other in topic.channels().iter().filter(|channel| *channel.name() != name) {
+                other.finish_ranges(&numbers);
+            }
+        }
+        // Only now: the channels of a paused topic go on delivering what they have.
+        if found.is_paused {
             topic.set_paused(true);
         }
-    }
-    Ok((count, broker.barrier()))
-}
-
-/// A warning about the messages that an nsqd left in its queues. `None` if it left none.
-async fn backlog(env: &Env, dir: &Path, listed: &[DirEntry]) -> Option<String> {
-    let mut queues: Vec<&str> =
-        listed.iter().filter_map(|entry| Some(entry.name.split_once(QUEUE)?.0)).collect();
-    queues.dedup();
-    let mut left = Vec::new();
-    for queue in queues {
-        match depth(env, &dir.join(format!("{queue}{QUEUE}meta.dat"))).await {
-            Some(0) => {}
-            Some(depth) => left.push(format!("{queue} ({depth})")),
-            // The nsqd was killed before it wrote the number of messages.
-            None => left.push(queue.to_owned()),
+        if let Some(backlog) = found.of_topic {
+            self.append(&topic, backlog).await?;
         }
+        if self.messages > before {
+            // Unlike FINs, and publishes under `--durability os`, a change is always synced, with all that came before.
+            self.broker.settled(topic.set_paused(found.is_paused)).await.map_err(|why| self.refused(&why))?;
+        }
+        Ok(())
     }
-    let more = match left.len().saturating_sub(NAMED_MAX) {
-        0 => String::new(),
-        more => format!(" and {more} more queues"),
-    };
-    left.truncate(NAMED_MAX);
-    (!left.is_empty()).then(|| {
-        format!(
-            "{} has messages that an nsqd stored and this node does not read: {}{more}. Start that nsqd on other \
-             ports until its consumers have emptied it",
-            dir.display(),
-            left.join(", ")
-        )
-    })
-}
 
-/// The number of messages in a queue, according to its index.
-async fn depth(env: &Env, index: &Path) -> Option<u64> {
-    let file = env.disk.open(index, Open::Read).await.ok()?;
-    let text = file.read_at(0, QUEUE_INDEX_MAX).await.ok()?;
-    str::from_utf8(&text).ok()?.lines().next()?.parse().ok()
+    /// Publish the messages of a queue, and return their numbers.
+    async fn append(&mut self, topic: &Arc<Topic>, mut backlog: Backlog) -> Result<RangeSet, DataError> {
+        let (first, body_max) = (topic.end(), self.config.limits.max_msg_size);
+        let publish = |bodies: &[&[u8]]| (bodies.len(), topic.publish(bodies.iter().copied(), None));
+        while let Some((count, ticket)) = backlog.read(self.env, body_max, publish).await? {
+            let ticket = ticket.map_err(|why| self.refused(&why))?;
+            self.broker.settled(ticket).await.map_err(|why| self.refused(&why))?;
+            self.messages += count as u64;
+        }
+        Ok(RangeSet::from_iter([(first, topic.end())]))
+    }
+
+    fn refused(&self, why: &Refused) -> DataError {
+        DataError::NotTakenOver { path: self.config.data_path.clone(), reason: why.to_string() }
+    }
 }

@@ -248,7 +248,7 @@ pub(crate) async fn start(
 ) -> Result<(Running, Ready), RunError> {
     let began = Instant::now();
     address.apply(&mut config);
-    let mut data = data::open(&env, &config.data_path).await?;
+    let mut data = data::open(&env, &config.data_path, !matches!(clients, Clients::InProcess)).await?;
     let mut gatekeeper = Gatekeeper::open(&config, &env, &data).await?;
     let ((exit, exiting), (mesh_exit, mesh_exiting)) = (exit::channel(), exit::channel());
     let auth = open_auth(&config, options, &env, &exiting).await?;
@@ -260,7 +260,7 @@ pub(crate) async fn start(
     let registry = listen_in_background(&env, config.classic.listen, "lookupd-listen-tcp").await?;
     let Storage { broker, tasks, recovery, commit_exit } =
         Storage::open(&config, address, options, &env, &mut data).await?;
-    nsqd_import::run(&env, &config.data_path, &broker).await?;
+    nsqd_import::run(&env, &config, &broker).await?;
     gatekeeper.guard_gossip(&mut config).await?;
     let unreadable = |error| DataError::Unusable { path: config.data_path.clone(), error };
     let joining = bruit_cluster::Opening {
@@ -307,6 +307,7 @@ pub(crate) async fn start(
         auth,
         gate: Arc::clone(&gatekeeper.gate),
     };
+    nsqd_import::leftovers::report(&figures, &exiting).await;
     let retired = retire_on_request(&figures, &exiting);
     let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
     let registry_address = registry.and_then(|tcp| serve_registry(&figures, tcp, lookup_port, &exiting));

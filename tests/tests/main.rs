@@ -166,6 +166,7 @@ mod nsq {
     mod lookup;
     mod migration;
     mod nsqadmin;
+    mod nsqd_directory;
     mod protocol_errors;
     mod protocol_rules;
     mod queue_lifecycle;

@@ -171,18 +171,13 @@ const FREE_PORTS: [&str; 3] =
     ["-tcp-address=127.0.0.1:0", "-http-address=127.0.0.1:0", "-gossip-address=127.0.0.1:0"];
 
 #[test]
-fn topics_channels_and_pauses_of_an_nsqd_are_taken_over_once_and_its_messages_are_named() {
+fn topics_channels_and_pauses_of_an_nsqd_are_taken_over_once() {
     let dir = tempfile::tempdir().unwrap();
     let left = r#"{"topics":[
         {"name":"orders","paused":false,"channels":[{"name":"archive","paused":false},{"name":"mail","paused":true}]},
         {"name":"held","paused":true,"channels":null},
         {"name":"not valid","paused":false,"channels":null}],"version":"1.3.0"}"#;
     std::fs::write(dir.path().join("nsqd.dat"), left).unwrap();
-    for (queue, depth) in [("orders:archive", 17), ("orders:mail", 0)] {
-        let index = format!("{depth}\n0,0\n0,99\n");
-        std::fs::write(dir.path().join(format!("{queue}.diskqueue.meta.dat")), index).unwrap();
-        std::fs::write(dir.path().join(format!("{queue}.diskqueue.000000.dat")), "x").unwrap();
-    }
     let mut node = nsqd(&FREE_PORTS).arg(data_path(&dir)).start();
     // The message must reach every channel although there is no consumer yet.
     node.client().publish("orders", "m");
@@ -191,7 +186,6 @@ fn topics_channels_and_pauses_of_an_nsqd_are_taken_over_once_and_its_messages_ar
     assert_eq!(node.channel_stats("orders", "mail").unwrap()["paused"], true);
     assert_eq!(node.channel_stats("orders", "archive").unwrap()["paused"], false);
     assert_eq!(node.topic_stats("held").unwrap()["paused"], true);
-    assert!(node.log().contains("does not read: orders:archive (17). Start that nsqd"), "{}", node.log());
 
     node.http().post_ok("/channel/delete?topic=orders&channel=mail", "");
     node.crash();
