@@ -89,7 +89,8 @@ fn one_check_lists_all_that_a_former_set_up_needs() {
         plain.code == Some(0) && plain.stdout.contains("clients on other hosts are refused"),
         "{plain:?}"
     );
-    let prepared = bruit_with(&["config", "check"], &[("BRUIT_TRUST", "localhost")], b"");
+    let prepared =
+        bruit_with(&["config", "check", "--http-address=:0"], &[("BRUIT_TRUST", "localhost")], b"");
     assert!(prepared.code == Some(0) && !prepared.stdout.contains("warn"), "{prepared:?}");
 }
 

@@ -25,7 +25,7 @@ enum ConfigCommand {
     /// Show each setting as a node would take it, and whether a flag, the environment, the file or nobody
     /// decided it
     Show(ShowArgs),
-    /// Check the settings, and the tokens and certificates that they name, before a node gets them, and say whom it would refuse. Exits with 1 if a file is unfit
+    /// Check the settings, and the tokens and certificates that they name, before a node gets them, and say whom it would refuse, and what an upgrade changes for the running node's policies. Exits with 1 if a file is unfit
     Check(Flags),
 }
 

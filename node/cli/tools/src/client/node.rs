@@ -125,6 +125,11 @@ pub fn read_variable() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The node that [`read_variable`] has found.
+pub(crate) fn in_variable() -> Option<&'static HttpServer> {
+    NAMED.get()
+}
+
 /// The HTTP side of the node where clients connect to `address`. `None` if that is not the usual port, so that the
 /// port for HTTP is anybody's guess.
 pub(crate) fn beside(address: &TcpAddress) -> Option<HttpServer> {

@@ -20,4 +20,5 @@ pub mod pre_stop;
 pub mod route;
 pub mod topics;
 pub mod unauthorized;
+pub mod upgrade;
 pub mod usage;

@@ -1,16 +1,21 @@
 //! `bruit config check`: reads the files of tokens and certificates with the node's own code, and starts nothing.
+//! It also asks the node that runs with these settings what an upgrade would change.
 
 use std::{fs, io::Write, path::Path, process::ExitCode};
 
-use bruit_access::auth::{Auth, AuthError};
+use bruit_access::{
+    auth::{Auth, AuthError},
+    http_client::HttpServer,
+};
 use bruit_env::{Env, exit, real};
 use bruit_layers::{
-    TlsAcceptor,
+    TlsAcceptor, TlsRequired,
     certificates::{CertificateStatus, FlagFile, verifier},
 };
 use bruit_node::{Config, MeshError, Options};
+use bruit_tools::operate::upgrade::{self, Asked, Upgraded};
 use bruit_wire::{
-    decode_text,
+    Endpoint, decode_text,
     human::{counted, span},
 };
 use tokio::runtime::Handle;
@@ -64,6 +69,14 @@ pub(super) async fn run(Inspected { resolved, mut problems }: Inspected) -> anyh
             Err(why) => why.to_string().lines().try_for_each(|line| writeln!(out, "error  {line}"))?,
         }
     }
+    let keys_max = config.limits.max_dedupe_keys as u64;
+    match upgrade::ask(&Upgraded { server: server(config), copies: &config.copies, keys_max }).await? {
+        Asked::Warnings(more) => warnings.extend(more),
+        Asked::Nobody(address) => writeln!(
+            out,
+            "note   no node responds at {address}, so no policies were checked for an upgrade: BRUIT_NODE names another address"
+        )?,
+    }
     for warning in warnings {
         writeln!(out, "warn   {warning}")?;
     }
@@ -71,6 +84,17 @@ pub(super) async fn run(Inspected { resolved, mut problems }: Inspected) -> anyh
         return Err(SettingsError(problems).into());
     }
     Ok(if verdicts.iter().all(Result::is_ok) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Where a node with these settings takes requests from its own host.
+fn server(config: &Config) -> Option<HttpServer> {
+    if let Some(socket) = &config.sockets.http {
+        return Endpoint::unix(socket.to_str()?).map(HttpServer::plain);
+    }
+    match config.http_address.filter(|_| config.tls.required != TlsRequired::Everywhere) {
+        Some(address) => upgrade::on_this_host(address, false),
+        None => upgrade::on_this_host(config.https_address?, true),
+    }
 }
 
 /// The clients that the defaults refuse, although the settings let them reach the node. Only the operator knows if there are any.
