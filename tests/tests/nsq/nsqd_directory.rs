@@ -17,10 +17,10 @@
 use std::{fs, ops::Range, path::Path, process::Command};
 
 use bruit_tests::{
-    Node, Options,
+    Message, Node, Options,
     command::asked,
     copies::{copies, wait_until_safe},
-    texts, tree, wait,
+    tree, wait,
 };
 
 fn unpack(name: &str, dir: &Path) {
@@ -40,7 +40,8 @@ fn left_by_nsqd(name: &str) -> tempfile::TempDir {
 fn expect(node: &Node, topic: &str, channel: &str, numbers: impl Iterator<Item = u32>) {
     let bodies = Vec::from_iter(numbers.map(|number| format!("{topic} {number}")));
     let mut consumer = node.consumer(topic, channel, 100);
-    assert_eq!(texts(&consumer.finish_messages(bodies.len())), bodies, "{topic}/{channel}");
+    let came = Vec::from_iter(consumer.finish_messages(bodies.len()).iter().map(Message::text));
+    assert_eq!(came, bodies, "{topic}/{channel}");
     consumer.expect_silence();
     consumer.settle();
 }
