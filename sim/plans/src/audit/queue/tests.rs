@@ -189,7 +189,7 @@ fn a_replay_owes_what_its_owner_has_certainly_finished_and_kept() {
     for fault in ["'60s partition billing for 20s'", "'65s stall n1 for 9s'", "'75s destroy n1'"] {
         assert!(!is_owed(fault, "1h"), "{fault}");
     }
-    assert!(is_owed("'65s fill-disk n1'", "1h"));
+    assert!(is_owed("'65s fill-disk n2'", "1h"));
     assert!(!is_owed(&format!("'65s fill-disk n2', {DESTROY}"), "1h"));
     assert!(!is_owed("", "5s") && !is_owed("", "1MiB"));
 }
