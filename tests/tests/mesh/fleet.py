@@ -11,6 +11,7 @@ from typing import Any
 from harness import BRUIT, ROOT, Case, Process, main_in_namespaces, until
 
 Host = list[str]
+ACCEPT = "--when-alone=accept"
 DOCKER = "ip link add docker0 up type veth peer name inner; ip link set inner up; ip address add 172.17.0.1/16 dev docker0"
 MUTE_NAME_SERVER = """
 import socket, time
@@ -80,7 +81,7 @@ class Offline(Hosts):
 
     def sell(self, body: str, *flags: str) -> Process:
         """Start the shop's node, and publish there."""
-        node = self.member(self.shop, "shop", "--new-id-when-moved", *flags)
+        node = self.member(self.shop, "shop", "--new-id-when-moved", ACCEPT, *flags)
         self.ids.add(self.ask(self.shop, "/mesh/members")["node"])
         self.call(*self.shop, BRUIT, "pub", "t", body)
         return node
@@ -354,14 +355,12 @@ class Recipe(Hosts):
         self.safe = [BRUIT, *check.replace("--ignore-away 5m", "--ignore-away 1s").replace("10m", "90s").split()[1:]]
         self.sh(f"{BRUIT} key generate > secret")
 
-    def boot(self, host: Host, number: int, kind: str = "image") -> Process:
+    def boot(self, host: Host, number: int, kind: str = "image", *flags: str) -> Process:
         settings = "permanent" if number <= 3 else kind
-        return self.start(*host, BRUIT, f"--config={settings}.toml", f"--data-path=data{number}", "--min-free-disk=0")
+        return self.start(*host, BRUIT, f"--config={settings}.toml", f"--data-path=data{number}", "--min-free-disk=0", *flags)
 
     def publish(self, host: Host, bodies: list[str]) -> None:
-        """On a busy machine a replica may be late, and the recipe promises nothing for such an OK."""
-        curl = [*host, "curl", "-sif", "--data-binary", "\n".join(bodies), "127.0.0.1:4151/mpub?topic=t"]
-        until("two disks have them", lambda: "x-bruit-copies: 1" not in self.call(*curl).lower())
+        self.call(*host, BRUIT, "pub", "t", *bodies)
 
     def test_five_of_eight_vanish_and_the_others_are_restarted_without_a_loss(self) -> None:
         hosts = {number: self.plug(self.host(f"h{number}"), number) for number in range(1, 9)}
@@ -396,7 +395,7 @@ class Recipe(Hosts):
     def test_offline_a_shop_restarts_and_an_autoscaled_host_waits_with_its_messages(self) -> None:
         hub, shop, scaled = (self.plug(self.host(f"h{number}"), number) for number in (1, 4, 5))
         self.boot(hub, 1)
-        shop_node, scaled_node = self.boot(shop, 4, "shop"), self.boot(scaled, 5)
+        shop_node, scaled_node = self.boot(shop, 4, "shop"), self.boot(scaled, 5, "image", ACCEPT)
         self.wait_for_members(hub, 1, 4, 5)
         self.sh("ip link set h4 down; ip link set h5 down")
 
@@ -409,7 +408,7 @@ class Recipe(Hosts):
 
         scaled_node.says("no other node is in reach")
         scaled_node.stop()
-        self.boot(scaled, 5).address()
+        self.boot(scaled, 5, "image", ACCEPT).address()
         self.call(*scaled, BRUIT, "pub", "t", "again")
         self.sh("ip link set h4 up; ip link set h5 up")
         self.receive(hub, "before", "after", "scaled", "again")
