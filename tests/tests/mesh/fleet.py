@@ -141,7 +141,7 @@ class Offline(Hosts):
         self.sell("original", "--join=10.0.0.1")
 
         other = self.host("other")
-        clone = self.member(other, "copy", "--join=10.0.0.1")
+        clone = self.member(other, "copy", "--join=10.0.0.1", ACCEPT)
         self.call(*other, BRUIT, "pub", "t", "clone")
         clone.crash()
         self.member(self.plug(other, 3), "copy", "--join=10.0.0.1")
