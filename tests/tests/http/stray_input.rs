@@ -166,13 +166,12 @@ fn what_sqs_accepts_reads_back_as_it_was_set() {
     let node = Node::start();
     sqs(&node, "CreateQueue", &json!({ "QueueName": "dead" }));
     let attributes = json!({
-        "SqsManagedSseEnabled": "true",
+        "SqsManagedSseEnabled": "false",
         "KmsDataKeyReusePeriodSeconds": "600",
         "RedriveAllowPolicy": r#"{"redrivePermission":"allowAll"}"#,
         "RedrivePolicy": r#"{"deadLetterTargetArn":"arn:aws:sqs:eu-west-1:123456789012:dead","maxReceiveCount":4}"#,
     });
     let made = sqs_as(node.http(), "", "CreateQueue", &json!({ "QueueName": "q", "Attributes": attributes }));
-    assert!(made.header("x-bruit-hint").is_some_and(|hint| hint.contains("encrypts nothing")), "{made:?}");
     let url = &made.json()["QueueUrl"];
     let names = Vec::from_iter(attributes.as_object().expect("an object").keys());
     let read = || {
@@ -195,6 +194,9 @@ fn what_sqs_accepts_reads_back_as_it_was_set() {
         400,
         "it would not be enforced"
     );
+    let encrypting = json!({ "QueueUrl": url, "Attributes": { "SqsManagedSseEnabled": "true" } });
+    let refused = sqs_as(node.http(), "", "SetQueueAttributes", &encrypting);
+    assert!(refused.status == 400 && refused.text().contains("encrypt the disk"), "{refused:?}");
 }
 
 #[test]

@@ -86,12 +86,13 @@ class Queues(SqsCase):
             (INVALID, "q", redrive("missing", 3)),
             (INVALID, "q", {"RedrivePolicy": "{"}),
             (OLD + "UnsupportedOperation", "q", {"KmsMasterKeyId": "alias/key"}),
+            (OLD + "UnsupportedOperation", "q", {"SqsManagedSseEnabled": "true"}),
             (OLD + "UnsupportedOperation", "q", {"Policy": "{}"}),
         ]:
             with self.subTest(name=name, attributes=attributes):
                 self.refused(code, Queue, sqs, name, attributes)
         self.assertNotIn("QueueUrls", sqs.list_queues())
-        queue = Queue(sqs, "q", {"Policy": "", "SqsManagedSseEnabled": "true"})
+        queue = Queue(sqs, "q", {"Policy": "", "SqsManagedSseEnabled": "false"})
         self.refused("InvalidAttributeName", queue.get_queue_attributes, AttributeNames=["Colour"])
         self.refused(OLD + "UnsupportedOperation", queue.remove_permission, Label="x", says="use tokens")
 

@@ -101,7 +101,7 @@ pub(crate) async fn write(mut call: Call) -> Answer {
     let policies = after.policies(&before, &name);
     let did = catalogue::listing(&name, &policies);
     let missing = catalogue::change(&call, &name, policies, &did).await?;
-    Ok(hinted(call.reply_naming(missing, &Nothing {})?, crate::settings::hint(&attributes)))
+    call.reply_naming(missing, &Nothing {})
 }
 
 /// Fail if the settings name a dead-letter queue that cannot be one.

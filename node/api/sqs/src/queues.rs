@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use bruit_broker::{Policies, Policy, dead_letter_channel};
 use bruit_cluster::{ask::Missing, policies::Unset};
 use bruit_gossip::{Member, Name};
-use bruit_http::reply::hinted;
 use bruit_queues::{Action, Asker};
 use serde::Serialize;
 use serde_json::json;
@@ -20,7 +19,7 @@ use crate::{
     name::{CHANNEL, FULL_NAME, QUEUE_NAME_MAX, QueueName},
     requests::{QueueRequest, required, within},
     sees::announce,
-    settings::{Settings, USUAL_RETENTION, channel_policy, hint},
+    settings::{Settings, USUAL_RETENTION, channel_policy},
     tags,
 };
 
@@ -91,7 +90,7 @@ pub(crate) async fn create(mut call: Call) -> Answer {
         missing.extend(call.api.queues().create(&part, &call.author()).await?);
     }
     announce(&call.api, &name, true, policies).await;
-    Ok(hinted(call.reply_naming(missing, &json!({ "QueueUrl": call.url_of(&name) }))?, hint(&attributes)))
+    call.reply_naming(missing, &json!({ "QueueUrl": call.url_of(&name) }))
 }
 
 /// Before a send: give a FIFO queue its policies if it has come about without a CreateQueue, and the client could call that.

@@ -51,7 +51,6 @@ pub(crate) struct Options {
 /// Attributes that have no effect here. Terraform waits until it reads what it has set, so they are kept beside the [`Options`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Echoed {
-    is_encrypted: bool,
     /// The RedriveAllowPolicy `allowAll`, which holds for every queue anyway.
     allows_all: bool,
     key_reuse: Option<u64>,
@@ -115,7 +114,6 @@ fn word<'a>(text: &'a str, key: &str) -> Option<&'a str> {
 impl Echoed {
     fn of(text: &str) -> Self {
         Self {
-            is_encrypted: word(text, "sse").is_some(),
             allows_all: word(text, "redrive-allow").is_some(),
             key_reuse: word(text, "key-reuse").and_then(|seconds| seconds.parse().ok()),
             arn_start: word(text, "redrive-arn").map(str::to_owned),
@@ -127,24 +125,12 @@ impl Echoed {
 impl fmt::Display for Echoed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let words = [
-            self.is_encrypted.then(|| "sse=said".to_owned()),
             self.allows_all.then(|| "redrive-allow=all".to_owned()),
             self.key_reuse.map(|seconds| format!("key-reuse={seconds}")),
             self.arn_start.as_ref().map(|start| format!("redrive-arn={start}")),
         ];
         words.iter().flatten().try_for_each(|word| write!(f, " {word}"))
     }
-}
-
-/// What the answer to a change says about its `attributes`.
-pub(crate) fn hint(attributes: &[(String, String)]) -> Option<String> {
-    let is_it = |(name, value): &(String, String)| {
-        name == "SqsManagedSseEnabled" && value.eq_ignore_ascii_case("true")
-    };
-    attributes
-        .iter()
-        .any(is_it)
-        .then(|| "SqsManagedSseEnabled reads back as set, but encrypts nothing: encrypt the disk".to_owned())
 }
 
 fn lease_ms(policies: &Policies, name: &QueueName) -> u32 {
@@ -224,7 +210,7 @@ impl Settings {
             ("DelaySeconds", options.delay.to_string()),
             ("ReceiveMessageWaitTimeSeconds", options.wait.to_string()),
             ("MaximumMessageSize", options.max_size.to_string()),
-            ("SqsManagedSseEnabled", self.echoed.is_encrypted.to_string()),
+            ("SqsManagedSseEnabled", false.to_string()),
             ("QueueArn", name.arn(region)),
         ];
         if let Some(Redrive { target, max_receives }) = &self.redrive {
@@ -312,7 +298,13 @@ impl Settings {
             "FifoThroughputLimit" if is_fifo => {
                 options.limits_per_group = is_second("perQueue", "perMessageGroupId")?
             }
-            "SqsManagedSseEnabled" => self.echoed.is_encrypted = is_second("false", "true")?,
+            "SqsManagedSseEnabled" => {
+                if is_second("false", "true")? {
+                    let why =
+                        "SqsManagedSseEnabled is not offered: set it to false, and encrypt the disk instead.";
+                    return Err(Kind::UnsupportedOperation.because(why));
+                }
+            }
             // Tools send it unasked, and without a key it means nothing.
             "KmsDataKeyReusePeriodSeconds" => self.echoed.key_reuse = value.parse().ok(),
             "RedriveAllowPolicy"
@@ -403,7 +395,6 @@ mod tests {
             ("ContentBasedDeduplication", "true"),
             ("DeduplicationScope", "messageGroup"),
             ("FifoThroughputLimit", "perMessageGroupId"),
-            ("SqsManagedSseEnabled", "true"),
             ("MaximumMessageSize", "262144"),
             ("KmsDataKeyReusePeriodSeconds", "300"),
             ("RedriveAllowPolicy", r#"{"redrivePermission":"allowAll"}"#),
