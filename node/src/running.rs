@@ -275,6 +275,7 @@ pub(crate) async fn start(
     let bruit_cluster::Started { handle: mesh, ready: mesh_ready, broadcast_addresses, ended: parted } =
         bruit_cluster::start_at(joining, Some(address), data.previous_generation, &mesh_exiting).await?;
     drain::resume(&env, &config.data_path, &broker, &mesh).await.map_err(unreadable)?;
+    let statsd_host = config.broadcast_address().to_owned();
     config.broadcast_addresses = broadcast_addresses;
     let ports = Ports { tcp: tcp_address.port(), http: http_address.map_or(0, |address| address.port()) };
     // Before replication announces the status that has it.
@@ -311,7 +312,7 @@ pub(crate) async fn start(
     let retired = retire_on_request(&figures, &exiting);
     let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
     let registry_address = registry.and_then(|tcp| serve_registry(&figures, tcp, lookup_port, &exiting));
-    start_upkeep(&figures, acceptor.clone(), ports, &exiting);
+    start_upkeep(&figures, acceptor.clone(), (&statsd_host, ports.http), &exiting);
     let facts = server_facts(&figures, acceptor);
     let state = HttpState::new(figures, lookups, ports);
     let queues = Arc::clone(&state.as_ref().queues);
@@ -371,7 +372,12 @@ fn serve_tcp(tcp: Box<dyn Listener>, queues: &Queues, facts: Arc<ServerFacts>, e
 }
 
 /// Start the tasks that serve no client.
-fn start_upkeep(node: &NodeParts, acceptor: Option<Arc<TlsAcceptor>>, ports: Ports, exiting: &Exiting) {
+fn start_upkeep(
+    node: &NodeParts,
+    acceptor: Option<Arc<TlsAcceptor>>,
+    (host, http_port): (&str, u16),
+    exiting: &Exiting,
+) {
     // Not before recovery, which removes unfinished files: the issuer's keys are saved through one.
     if let Some(auth) = &node.auth {
         let clock = node.broker.clock().clone();
@@ -379,7 +385,7 @@ fn start_upkeep(node: &NodeParts, acceptor: Option<Arc<TlsAcceptor>>, ports: Por
     }
     follow_secrets(node, acceptor, exiting);
     health::supervise(node, exiting);
-    statsd::start(node, ports.http, exiting);
+    statsd::start(node, host, http_port, exiting);
 }
 
 /// Answer other nodes while the first result is kept. Once the node has heard of routes, homes and tokens, answer clients until it exits.

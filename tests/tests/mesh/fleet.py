@@ -327,13 +327,13 @@ class DeadHost(Hosts):
 
 
 class Statsd(Hosts):
-    def test_a_secret_changes_the_prefix_unless_a_setting_keeps_that_of_nsqd(self) -> None:
+    def test_the_prefix_is_that_of_nsqd_also_with_a_secret(self) -> None:
         host, secret = self.plug(self.host("pbx1"), 1), {"BRUIT_CLUSTER_SECRET": "ab" * 32}
         for at, (env, flags, name) in enumerate([
             ({}, [], "pbx1_4151"),
-            (secret, [], "10_0_0_1_4151"),
-            (secret, ["--broadcast-address=pbx1"], "pbx1_4151"),
-            (secret, ["--statsd-prefix=nsq.pbx1_4151"], "pbx1_4151"),
+            (secret, [], "pbx1_4151"),
+            (secret, ["--broadcast-address=10.0.0.1"], "10_0_0_1_4151"),
+            (secret, ["--statsd-prefix=nsq.mine"], "mine"),
         ]):
             statsd = self.start(*host, sys.executable, "-c", STATSD)
             statsd.says("bound")

@@ -32,11 +32,13 @@ const REMOTE_PACKET_MAX: usize = 1232;
 const LOCAL_PACKET_MAX: usize = 65_000;
 
 /// Send the figures to statsd, if there is one, until the node stops. Call this before clients are served.
-pub fn start(figures: &NodeParts, http_port: u16, exit: &Exiting) {
+///
+/// `host` names the node in them, as in nsqd: it is `--broadcast-address`, or else the host name.
+pub fn start(figures: &NodeParts, host: &str, http_port: u16, exit: &Exiting) {
     let config = &figures.config;
     let Some(target) = config.statsd.address.clone() else { return };
     let port = config.broadcast_http_port.unwrap_or(http_port);
-    let prefix = lines::prefix(&config.statsd.prefix, config.broadcast_address(), port);
+    let prefix = lines::prefix(&config.statsd.prefix, host, port);
     // Counts survive a restart, and statsd has had those. A pass that is not sent sets the baseline.
     let mut counters = Counters::default();
     pass(figures, &prefix, usize::MAX, &mut counters);
