@@ -34,9 +34,8 @@ fn repeats(node: &Node, topic: &str, hours: &[Option<u64>]) -> Vec<bool> {
         let time = hours.map(|hours| ("bruit.time", (wait::now_ms() - hours * HOUR).to_string()));
         json!({ "body": "open", "headers": Value::from_iter(time) })
     }));
-    let reply = node
-        .http()
-        .post(&format!("/publish/batch?topic={topic}"), json!({ "messages": messages }).to_string());
+    let (request, body) = (format!("POST /publish/batch?topic={topic}"), json!({ "messages": messages }));
+    let reply = ask(node.http(), "", &request, "Bruit-Forwarded: true\r\n", &body.to_string());
     reply.json()["messages"].as_array().unwrap().iter().map(|it| it["duplicate"] == true).collect()
 }
 
@@ -62,6 +61,27 @@ fn the_window_lies_between_publishes_behind_a_route_and_after_a_crash() {
     node.crash();
     publish_again(&node, "source");
     assert_eq!(bodies(&node).len(), 6);
+}
+
+#[test]
+fn a_time_that_a_publisher_has_copied_does_not_count() {
+    let node = Node::start();
+    said(&node, &["channel", "create", "t", "c"]);
+    said(&node, &["policy", "set", "t", "dedupe=90m by body"]);
+    let time = |hours| (wait::now_ms() - hours * HOUR).to_string();
+    node.http().post_ok("/pub?topic=t", "open");
+
+    let message = json!({ "body": "open", "headers": { "Bruit.Time": time(3) } });
+    node.http().post_ok("/publish/batch?topic=t", json!({ "messages": [message] }).to_string());
+    let attributes = json!({ "bruit.time": { "DataType": "String", "StringValue": time(6) } });
+    sqs(
+        &node,
+        "SendMessage",
+        &json!({ "QueueUrl": URL, "MessageBody": "open", "MessageAttributes": attributes }),
+    );
+    let (address, header) = (node.tcp_address().to_string(), format!("bruit.time: {}", time(9)));
+    said(&node, &["pub", "t", "open", "--nsqd-tcp-address", &address, "--header", &header]);
+    assert_eq!(bodies(&node).len(), 1);
 }
 
 #[test]

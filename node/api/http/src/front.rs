@@ -31,6 +31,8 @@ const NAME_MAX: usize = 40;
 const CALLER_MAX: usize = 64;
 /// The name by which a client wants to be listed. It gives no right.
 pub const CLIENT_NAME: HeaderName = HeaderName::from_static("bruit-client");
+/// Marks a buffer's requests. Only those say when their messages were published, and no other buffer takes them.
+pub const FORWARDED: HeaderName = HeaderName::from_static("bruit-forwarded");
 
 /// Cheap to clone.
 #[derive(Clone)]

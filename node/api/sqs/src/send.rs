@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bruit_broker::Dedupe;
 use bruit_gossip::{Deletion, Name, View};
-use bruit_http::reply::with_copies;
+use bruit_http::{front::FORWARDED, reply::with_copies};
 use bruit_wire::{nsq::HeaderBlock, refusal::Code};
 use http::{HeaderName, request::Parts};
 use ring::digest::{SHA256, digest};
@@ -55,6 +55,8 @@ pub(crate) struct Rules<'a> {
     sender: Option<&'a str>,
     /// For messages that name no trace of their own.
     pub(crate) trace: Option<&'a str>,
+    /// Whether the request is a buffer's, which alone may say [when](Dedupe::TIME) a message was sent.
+    is_from_buffer: bool,
 }
 
 /// SendMessage
@@ -135,13 +137,22 @@ impl<'a> Rules<'a> {
             deletion: name.is_fifo().then(|| deletion_within_topic(&node.mesh.view(), name)).flatten(),
             sender: call.known().and_then(|identity| identity.access_key.as_deref()),
             trace: trace_of(&call.request),
+            is_from_buffer: call.request.headers.contains_key(FORWARDED),
         }
     }
 
     /// The rules for a queue of which only the name is known.
     pub(crate) fn of_any_queue(request: &'a Parts, name: &'a QueueName) -> Self {
         let (options, trace) = (Options::most_lenient(), trace_of(request));
-        Self { name, options, max_size: MESSAGE_MAX, deletion: None, sender: None, trace }
+        Self {
+            name,
+            options,
+            max_size: MESSAGE_MAX,
+            deletion: None,
+            sender: None,
+            trace,
+            is_from_buffer: false,
+        }
     }
 
     /// The entries with their ids, unless the batch fails as a whole.
@@ -197,8 +208,11 @@ impl<'a> Rules<'a> {
             return Err(Kind::InvalidParameterValue.because(why).typed(refusal));
         }
         let trace = content::sent_trace(request.message_system_attributes)?;
-        attributes.iter().for_each(|attribute| attribute.add_to(&mut block));
-        if let Some(time) = request.bruit_time.filter(|_| block.headers().get(Dedupe::TIME).is_none()) {
+        let is_kept =
+            |it: &&Attribute<'_>| self.is_from_buffer || !it.name.eq_ignore_ascii_case(Dedupe::TIME);
+        attributes.iter().filter(is_kept).for_each(|attribute| attribute.add_to(&mut block));
+        let time = request.bruit_time.filter(|_| self.is_from_buffer);
+        if let Some(time) = time.filter(|_| block.headers().get(Dedupe::TIME).is_none()) {
             // Behind the attributes, of which a receiver gets the first ten.
             block.add_unchecked(Dedupe::TIME, time.0.to_string().as_bytes());
         }

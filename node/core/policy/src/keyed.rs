@@ -3,7 +3,7 @@
 use std::{borrow::Cow, num::NonZeroU64, sync::Arc};
 
 use bruit_journal::matches;
-use bruit_wire::nsq::{Content, Headers};
+use bruit_wire::nsq::{Content, HeaderBlock, Headers};
 use siphasher::sip::SipHasher13;
 
 use super::{DEAD_ID, Policies, Policy, TIME_MAX, Value, doubts, index::Entry, key::Key, span};
@@ -158,6 +158,12 @@ pub(super) fn repeatable<'a>(key: &Key, content: Content<'a>) -> Option<Cow<'a, 
 impl Dedupe {
     /// The header that says when a buffer took a message, in ms since 1970. One without it is published as it arrives.
     pub const TIME: &str = "bruit.time";
+
+    /// These headers without the time, which counts only from a buffer: a consumer may have copied it. `None` if they have none.
+    pub fn without_time(headers: Headers<'_>) -> Option<HeaderBlock> {
+        headers.get(Self::TIME)?;
+        Some(headers.without(|name| name.eq_ignore_ascii_case(Self::TIME)))
+    }
 
     pub fn time_of(headers: Headers<'_>) -> Option<NonZeroU64> {
         str::from_utf8(headers.get(Self::TIME)?).ok()?.parse().ok()

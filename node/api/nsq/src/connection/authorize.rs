@@ -9,7 +9,7 @@ use std::{
 
 use bruit_access::auth::{self, Asker, Auth, Caller, Decision, Presence, Source, Undecided, Via};
 use bruit_access::{gate::Credentials, places::Holder};
-use bruit_broker::Identity;
+use bruit_broker::{Dedupe, Identity};
 use bruit_wire::{
     auth::{Grant, Scope},
     nsq::{ClientError, Command, Content, Decoder, FrameType, HeaderBlock, Need},
@@ -233,14 +233,15 @@ impl Connection {
         ClientError { text: text.into(), ..error }
     }
 
-    /// The headers to store in place of those that claim what only nodes and administrators may, by the place of their message.
+    /// The headers to store in place of those that claim what only nodes, administrators or buffers may, by the place of their message.
     pub(super) fn unforged(&self, messages: &[Content<'_>]) -> Vec<(usize, HeaderBlock)> {
         let grant = self.authorization.decision.as_ref().map(|decision| &decision.grant);
-        if grant.is_none_or(|grant| grant.may(Scope::Admin)) {
-            return Vec::new();
-        }
-        let unforged =
-            |(place, message): (usize, &Content<'_>)| Some((place, message.headers.without_vouched()?));
+        let is_trusted = grant.is_none_or(|grant| grant.may(Scope::Admin));
+        let unforged = |(place, message): (usize, &Content<'_>)| {
+            let block = if is_trusted { None } else { message.headers.without_vouched() };
+            let headers = block.as_ref().map_or(message.headers, HeaderBlock::headers);
+            Some((place, Dedupe::without_time(headers).or(block)?))
+        };
         messages.iter().enumerate().filter_map(unforged).collect()
     }
 

@@ -10,7 +10,7 @@ use std::{
 
 use bruit_broker::{Channel, Refused, Ticket, Topic, millis};
 use bruit_client::response::is_from_node;
-use bruit_http::front::CLIENT_NAME;
+use bruit_http::front::{CLIENT_NAME, FORWARDED};
 use bruit_pull::Queue;
 use bruit_wire::{TopicName, nsq::MessageView};
 use bytes::Bytes;
@@ -28,8 +28,6 @@ use super::{
     verdict::{self, Cause, Hold, Verdict},
 };
 
-/// Marks a buffer's requests, so that no buffer takes them.
-pub(super) const FORWARDED: &str = "bruit-forwarded";
 /// How long a node waits for a body. A proxy may give up later, and in other ways.
 const UPLOAD_MAX: Duration = Duration::from_secs(60);
 /// The least pause between any two tries while all topics are held.

@@ -8,6 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bruit_http::{
+    front::FORWARDED,
     local::Intake,
     query::Query,
     reply::{self, Answer, ApiError},
@@ -16,7 +17,7 @@ use bruit_wire::TopicName;
 use http::{HeaderValue, Method, StatusCode, request::Parts};
 use serde_json::json;
 
-use super::{Buffer, CHANNEL, DEAD_CHANNEL, forward::FORWARDED, store::Refusal};
+use super::{Buffer, CHANNEL, DEAD_CHANNEL, store::Refusal};
 
 const PUBLISHES: [&str; 4] = ["/pub", "/mpub", "/publish", "/publish/batch"];
 

@@ -78,6 +78,7 @@ fn entry(frame: &[u8], times: &Times) -> Option<(String, Value)> {
         entry.insert("BruitTime".to_owned(), time.into());
     }
     let attributes = entry.entry("MessageAttributes").or_insert_with(|| json!({})).as_object_mut()?;
+    attributes.retain(|own, _| !own.eq_ignore_ascii_case(TIME));
     for (name, value) in added.into_iter().take(spare_attributes) {
         if !attributes.keys().any(|own| own.eq_ignore_ascii_case(name)) {
             attributes.insert(name.to_owned(), json!({ "DataType": "String", "StringValue": value }));

@@ -219,7 +219,8 @@ fn stamped(
     size_max: usize,
 ) -> Result<HeaderBlock, Refusal> {
     let is_replaced = |name: &str| {
-        name.eq_ignore_ascii_case(STAMP) || (name.eq_ignore_ascii_case(KEY) && !has_key(content.headers))
+        [STAMP, TIME].iter().any(|it| name.eq_ignore_ascii_case(it))
+            || (name.eq_ignore_ascii_case(KEY) && !has_key(content.headers))
     };
     let too_large = |why: String, limit| {
         let fields = refusal::Refusal { code: Code::MessageTooLarge, index: Some(index), limit };
@@ -231,9 +232,7 @@ fn stamped(
     }
 
     let mut sent = stored.clone();
-    if content.headers.get(TIME).is_none() {
-        sent.add(TIME, SOME_TIME).map_err(|why| too_large(why.to_string(), None))?;
-    }
+    sent.add(TIME, SOME_TIME).map_err(|why| too_large(why.to_string(), None))?;
     if sent.headers().as_bytes().len() + content.body.len() > size_max {
         let why = format!("headers and body may have {size_max} bytes together (--max-msg-size)");
         return Err(too_large(why, Some(size_max as u64)));

@@ -4,8 +4,10 @@ use std::{fmt::Display, iter, time::Duration};
 
 use axum::response::{IntoResponse, Response};
 use bruit_access::message_headers;
+use bruit_broker::Dedupe;
 use bruit_broker::{Limits, Refused, millis};
 use bruit_http::{
+    front::FORWARDED,
     local::{Checked, Due},
     query::Query,
     refusal::TypedError,
@@ -143,10 +145,13 @@ pub(crate) async fn publish_with_headers(call: Call) -> Result<Response, TypedEr
     Ok(reply::hinted(response, hint))
 }
 
-/// Leave out the headers that only nodes and administrators may write.
+/// Leave out the headers that only nodes, administrators or buffers may write.
 pub(super) fn unforged(call: &Call, block: HeaderBlock) -> HeaderBlock {
     let is_trusted = call.grant().is_none_or(|grant| grant.may(Scope::Admin));
-    block.headers().without_vouched().filter(|_| !is_trusted).unwrap_or(block)
+    let block = block.headers().without_vouched().filter(|_| !is_trusted).unwrap_or(block);
+    Dedupe::without_time(block.headers())
+        .filter(|_| !call.request.headers.contains_key(FORWARDED))
+        .unwrap_or(block)
 }
 
 pub(super) fn with_headers_may_have(bytes: usize) -> String {
