@@ -24,7 +24,7 @@ const DIGITS_MAX: usize = 38;
 
 /// Followed by an attribute's name: its type, unless that is `String`.
 const TYPE: &str = "aws.type.";
-pub(crate) const GROUP: &str = "aws.group";
+pub(crate) const GROUP: &str = bruit_broker::SQS_GROUP;
 /// The deduplication id, as the last word. Before it may stand the queue's last deletion, and the group within which it holds.
 pub(crate) const DEDUPE: &str = bruit_broker::SQS_DEDUPE;
 pub(crate) const TRACE: &str = "aws.trace";

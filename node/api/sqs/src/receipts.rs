@@ -210,9 +210,6 @@ impl Question for Settle {
                 .map(|it| done.contains(it) || (deletes && used.get(it) == Some(&Use::Deleted)))
                 .collect()
         };
-        if deletes && done.iter().any(|receipt| receipt.owner == node.mesh.node_id()) {
-            node.broker.settled(node.broker.barrier()).await?;
-        }
         unreached.map_or(Ok(answer), |why| Err(bruit_queues::Error::from(why).into()))
     }
 }

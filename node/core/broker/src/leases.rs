@@ -3,9 +3,10 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bruit_delivery::queue::leases::{Delivery, Found, Outcome};
-use bruit_wire::{ChannelName, TopicKey};
+use bruit_wire::{ChannelName, TopicKey, TopicName};
+use tokio::time::timeout;
 
-use crate::registry::Broker;
+use crate::{log::commits::STALLED, registry::Broker};
 
 impl Broker {
     /// Act on a worker's answers for deliveries that no client has, and return what became of each. If `takes_late`, an answer
@@ -46,6 +47,19 @@ impl Broker {
             }
         }
         found
+    }
+
+    /// Wait until a crash would undo none of the answers that a channel has had so far. In a FIFO queue, neither would a power cut.
+    ///
+    /// A disk that is full, fails or hangs is not waited for: workers have to be able to drain it. Their answers are written later.
+    pub async fn write_answers(&self, topic: &TopicName, channel: &ChannelName) {
+        if topic.is_ephemeral() || channel.is_ephemeral() {
+            return;
+        }
+        let order = self.policies().order(topic.as_str(), channel.as_str());
+        if let Some(ticket) = self.commits().hurry_finished(order.is_some_and(|it| it.is_by_sqs_group())) {
+            drop(timeout(STALLED, self.settled(ticket)).await);
+        }
     }
 
     /// Stop all deliveries and have links detach theirs, because the node is about to stop or to leave the mesh. With `false`,

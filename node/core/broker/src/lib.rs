@@ -70,8 +70,8 @@ pub use bruit_policy::{
 pub use bruit_policy::{
     AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, DECLARABLE, Dedupe,
     ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy,
-    QUOTA, Rate, Reached, Route, SQS_DEDUPE, SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide, Trial, When,
-    default_key, glob_for, is_route, is_source, json_at, named_topic, plain_key, span,
+    QUOTA, Rate, Reached, Route, SQS_DEDUPE, SQS_GROUP, SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide,
+    Trial, When, default_key, glob_for, is_route, is_source, json_at, named_topic, plain_key, span,
     standing::{Pauses, PolicyTrust, SlowStamps, Standing},
 };
 

@@ -19,6 +19,8 @@ pub const HOME: &str = "home";
 pub const SQS_HOME: &str = "sqs-home";
 /// The header by which a FIFO queue recognises repeats.
 pub const SQS_DEDUPE: &str = "aws.dedupe";
+/// The header by which a FIFO queue orders its messages.
+pub const SQS_GROUP: &str = "aws.group";
 
 const EPHEMERAL_SUFFIX: &str = "#ephemeral";
 

@@ -119,6 +119,11 @@ impl Order {
     pub const fn is_all(&self) -> bool {
         self.0.is_none()
     }
+
+    /// Whether this is the order of a FIFO queue of SQS.
+    pub fn is_by_sqs_group(&self) -> bool {
+        matches!(&self.0, Some(Key::Header(name)) if name == crate::SQS_GROUP)
+    }
 }
 
 /// Which publishes add nothing, because they repeat an earlier one.

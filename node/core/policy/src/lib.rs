@@ -46,7 +46,7 @@ pub use self::{
     comparison::Comparison,
     conditions::Conditions,
     declared::{DECLARABLE, default_key, plain_key},
-    home::{Gate, Gates, HOME, SQS_DEDUPE, SQS_HOME},
+    home::{Gate, Gates, HOME, SQS_DEDUPE, SQS_GROUP, SQS_HOME},
     index::named_topic,
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},

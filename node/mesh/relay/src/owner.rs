@@ -65,7 +65,9 @@ struct Account {
     told_priority: Option<i64>,
     /// Whether it was told that its FINs may wait.
     may_space_acks: bool,
-    /// The serial of the confirmation that the peer waits for.
+    /// The serial of the confirmation that the peer waits for, while the answers before it are being written.
+    unwritten: Option<u32>,
+    /// The same once they are.
     confirms: Option<u32>,
     /// Whether the peer has been asked to close the link.
     is_closing: bool,
@@ -276,8 +278,23 @@ impl<'a> Host<'a> {
                 }
             }
             self.finish(&mut finished);
+            self.confirm().await;
             self.visit.client.signal.wake();
         }
+    }
+
+    /// Have the requests so far confirmed if the peer has asked for that, but only once a crash would not undo them.
+    async fn confirm(&self) {
+        let Some(serial) = self.account.lock().unwritten else { return };
+        self.relays.broker.write_answers(self.visit.topic.name(), self.visit.channel.name()).await;
+        let mut account = self.account.lock();
+        (account.unwritten, account.confirms) = (None, Some(serial));
+    }
+
+    /// Whether a confirmation is about to be due, and no earlier one has yet to be sent.
+    fn is_confirming(&self) -> bool {
+        let account = self.account.lock();
+        account.unwritten.is_some() && account.confirms.is_none()
     }
 
     /// Finish messages. A refused one took too long, and has been given to another consumer.
@@ -330,7 +347,7 @@ impl<'a> Host<'a> {
                 let _ = self.visit.channel.give_back(client, sequence, how);
             }
             Ask::Detach { sequence, left } => self.visit.channel.detach(client, &[(sequence, left)]),
-            Ask::Confirm { serial } => self.account.lock().confirms = Some(serial),
+            Ask::Confirm { serial } => self.account.lock().unwritten = Some(serial),
             Ask::Pass => self.visit.channel.pass(client),
             Ask::Finish { .. } | Ask::Later => {}
         }
@@ -345,8 +362,11 @@ impl<'a> Host<'a> {
                 if self.visit.client.is_closing() {
                     return Poll::Ready(None);
                 }
-                let (count, state) = self.step(&mut frames);
                 // A confirmation goes ahead of messages, which may take long on a thin line.
+                if self.is_confirming() {
+                    return Poll::Pending;
+                }
+                let (count, state) = self.step(&mut frames);
                 let confirms = if count > 0 { self.account.lock().confirms.take() } else { None };
                 if self.visit.channel.is_handing_over() {
                     self.visit.report();

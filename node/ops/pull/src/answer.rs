@@ -7,8 +7,8 @@
 //!  this node --> the issuer --> the owner and its replicas --> wait a moment, for at most PATIENCE
 //! ```
 //!
-//! **Invariant:** [`Fate::Done`] is said only after the node that serves the message has acted, and a lease is called over
-//! only by a node that knows it to be. Silence is never taken for either.
+//! **Invariant:** [`Fate::Done`] is said only after the node that serves the message has acted and written that down, and
+//! a lease is called over only by a node that knows it to be. Silence is never taken for either.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,10 @@ use bruit_env::Backoff;
 use bruit_gossip::{Member, NodeId, View};
 use bruit_wire::TopicKey;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    join,
+    time::{Instant, sleep},
+};
 
 use crate::{Pulls, Queue, Via, receipt::Receipt};
 
@@ -316,14 +319,28 @@ impl Pulls {
     /// order of the receipts.
     pub async fn answer_here(&self, answer: Answer<'_>, receipts: &[Receipt]) -> Vec<Fate> {
         let mut fates = self.act(answer, receipts);
+        // A retry may find a message finished whose record is still on its way. No response follows the answer of a push.
+        let is_promised =
+            answer.via == Via::Pull && fates.iter().any(|fate| matches!(fate, Fate::Done | Fate::Finished));
+        let written = async {
+            if is_promised {
+                self.issuer.broker.write_answers(&answer.queue.topic, &answer.queue.channel).await;
+            }
+        };
+        join!(biased; self.confirm_sent(answer, receipts, &mut fates), written);
+        fates
+    }
+
+    /// Wait for the owners of the answers that are [`Fate::Sent`], and mark those as done that they confirm.
+    async fn confirm_sent(&self, answer: Answer<'_>, receipts: &[Receipt], fates: &mut [Fate]) {
         if !fates.contains(&Fate::Sent) {
-            return fates;
+            return;
         }
-        let Some(consumer) = self.consumer(answer.queue, answer.via) else { return fates };
+        let Some(consumer) = self.consumer(answer.queue, answer.via) else { return };
 
         // One question for each link, and all before the first wait.
         let mut confirmations = BTreeMap::new();
-        for (receipt, _) in receipts.iter().zip(&fates).filter(|(_, fate)| **fate == Fate::Sent) {
+        for (receipt, _) in receipts.iter().zip(&*fates).filter(|(_, fate)| **fate == Fate::Sent) {
             confirmations.entry(receipt.id.node()).or_insert_with(|| consumer.confirm(receipt));
         }
         let patience = self.mesh.patience_with_all(CONFIRMATION);
@@ -331,12 +348,11 @@ impl Pulls {
             if patience.wait_for(confirmation.arrives()).await.unwrap_or(false) {
                 let sent = receipts
                     .iter()
-                    .zip(&mut fates)
+                    .zip(&mut *fates)
                     .filter(|(it, fate)| it.id.node() == link && **fate == Fate::Sent);
                 sent.for_each(|(_, fate)| *fate = Fate::Done);
             }
         }
-        fates
     }
 
     /// Do for each receipt what can be done at once.

@@ -23,7 +23,7 @@ use super::{chunk::Chunk, gathering::Awaited, hold::Hold, outbox::Outbox, stage:
 use crate::config::{Limits, ReplicationConfig};
 
 /// A node whose disk owes one write for this long is not healthy.
-const STALLED: Duration = Duration::from_secs(5);
+pub(crate) const STALLED: Duration = Duration::from_secs(5);
 /// Ranges of failed batches to remember. Any batch older than these is reported as failed.
 const FAILURES_MAX: usize = 1024;
 
@@ -134,6 +134,8 @@ pub(crate) struct Batch {
     pub(crate) waiters: Vec<Arc<Signal>>,
     /// Those who found no room in it.
     pub(crate) throttled: Vec<Arc<Signal>>,
+    /// Whether somebody waits for the FINs up to this batch to be synced.
+    pub(crate) syncs_finished: bool,
 }
 
 #[derive(Debug, Default)]
@@ -262,6 +264,21 @@ impl Commits {
     pub(crate) fn barrier(&self) -> Ticket {
         let mut dirty = self.dirty.lock();
         Ticket::here(self.urge(&mut dirty))
+    }
+
+    /// A ticket for all FINs and requeues so far, which then wait no longer for others. With `sync`, it covers their sync too.
+    /// `None` if they are written already, or the disk takes no writes.
+    pub(crate) fn hurry_finished(&self, sync: bool) -> Option<Ticket> {
+        let settled = self.settled.load(Ordering::Acquire);
+        let is_failing = settled > 0 && self.failed.load(Ordering::Acquire) >= settled;
+        if is_failing || self.stalled().is_some() {
+            return None;
+        }
+        let mut dirty = self.dirty.lock();
+        dirty.batch.syncs_finished |= sync;
+        let is_next = sync || dirty.finished_since.is_some();
+        let batch = if is_next { self.urge(&mut dirty) } else { dirty.batch.number - 1 };
+        (batch > settled).then_some(Ticket::here(batch))
     }
 
     /// Put the changes of a failed commit back in front.

@@ -251,7 +251,7 @@ impl Committer {
         incoming: &'a [ReplicaRecords],
         kept: &mut Vec<Appended<'a>>,
     ) -> (Written, Result<(), Refused>) {
-        let Batch { number, topics, channels, changes, moves, throttled, .. } = batch;
+        let Batch { number, topics, channels, changes, moves, throttled, syncs_finished, .. } = batch;
         let take = |topic: Arc<dyn CommitSource>| Publishes { staged: topic.take_staged(), topic };
         // Take everything before anything can fail, so that all waiters of this batch learn of a failure.
         let mut written = Written {
@@ -294,7 +294,7 @@ impl Committer {
             // The streams to replicas share this thread, which may be about to wait for the disk.
             tokio::task::yield_now().await;
         }
-        let overdue = self.sync_at.is_some_and(|at| at <= Instant::now());
+        let overdue = self.sync_at.is_some_and(|at| syncs_finished || at <= Instant::now());
         let result = match result {
             Ok(()) if written.writes || overdue => self.commit(written.syncs || overdue).await,
             other => other,

@@ -174,5 +174,10 @@ pub(crate) async fn take_part(
     if !preparation.positions.is_empty() {
         core.broker.settled(core.broker.barrier()).await.map_err(|why| io::Error::other(why.to_string()))?;
     }
+    // A start would make the queue again from the saved catalogue. On a full disk it is deleted all the same.
+    let is_deleted = id.is_some() && is_accepted && verb == Verb::Delete && !name.is_ephemeral();
+    if is_deleted && !core.saves.settled_at_first_try().await {
+        tracing::warn!("a change of names is not on disk yet; a crash now may undo it");
+    }
     Ok(if is_accepted { Reply::Followed(followed) } else { Reply::Refused })
 }
