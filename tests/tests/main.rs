@@ -206,6 +206,7 @@ mod sqs {
 mod storage {
     mod backup;
     mod bad_blocks;
+    mod crashes;
     mod data_directory;
     mod durability;
     mod reading_back;

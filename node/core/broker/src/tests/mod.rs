@@ -6,6 +6,7 @@ mod checkpoints;
 mod clocks;
 mod committing;
 mod costs;
+mod crashes;
 mod damage;
 mod dead;
 mod doubts;

@@ -11,6 +11,9 @@
 //! | 0 | to come | a deferred publish: the topic has the same `due` | deferred |
 //! | 0 | to come | part of a paced replay | a redelivery for later |
 //!
+//! A delivery leaves no record, so a message without attempts may have been in flight too. If one with attempts follows it, it is
+//! requeued as well: the two may have one key.
+//!
 //! A `due` in the past also says since when the channel has had a redelivery, and why: see [`QueuedAt`].
 
 use bruit_journal::checkpoint::{ChannelState, HeldRange};
@@ -36,7 +39,13 @@ impl Queue {
         queue.count_base = tail.mark().saturating_sub(state.message_count);
         queue.redeliveries.total = state.message_count;
 
+        let tried = state.held.iter().filter(|held| held.attempts > 0).map(|held| held.first);
+        let last_tried = tried.max().filter(|_| queue.follows()).unwrap_or(0);
         for held in &state.held {
+            if (held.attempts, held.due) == (0, 0) && held.first + held.count <= last_tried.min(state.next) {
+                queue.requeued.put(FRONT, held.first, held.count, 0);
+                continue;
+            }
             let at = monotonic(held.due, held.length);
             if begins_its_age(held, at.is_some() || QueuedAt::is_lease(held.due, queue.follows()), tail) {
                 queue.redeliveries.begin(held.first, held.first + held.count, held.due);

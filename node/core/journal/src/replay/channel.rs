@@ -171,11 +171,9 @@ impl ChannelReplay {
         let next = if self.follows() { self.cursor(runs).min(mark) } else { PAST_EVERYTHING };
         let mut held = Vec::new();
         for run in runs.iter().take_while(|run| run.span.first < mark) {
-            // Where no record says more: a deferred message still waits, and another one below the cursor was delivered once.
-            let (end, unless_known) = match run.due {
-                0 => (run.span.end().min(next), Holding { due: 0, attempts: 1, length: 0 }),
-                due => (run.span.end().min(mark), Holding { due, attempts: 0, length: 0 }),
-            };
+            // Only a record proves an attempt: a message below the cursor may have been overtaken, as under `priority`.
+            let unless_known = Holding { due: run.due, attempts: 0, length: 0 };
+            let end = run.span.end().min(if run.due == 0 { next } else { mark });
             for (first, end) in self.finished.gaps(run.span.first, end) {
                 for (first, end, known) in self.holdings.each_part(first, end) {
                     let Holding { due, attempts, length } = known.unwrap_or(unless_known);

@@ -81,5 +81,5 @@ fn the_cursor_had_passed_what_was_given_back() {
     let state = channel.state("c".to_owned(), &runs, 7);
     assert_eq!(state.next, 4, "what follows it was not delivered");
     let held = |first, count, due, attempts| HeldRange { first, count, due, attempts, length: 0 };
-    assert_eq!(state.held, [held(1, 2, 0, 1), held(3, 1, 0, 2), held(6, 1, 99, 0)]);
+    assert_eq!(state.held, [held(1, 2, 0, 0), held(3, 1, 0, 2), held(6, 1, 99, 0)]);
 }

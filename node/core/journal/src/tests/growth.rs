@@ -212,7 +212,7 @@ async fn entries_that_have_grown_are_read_as_far_as_they_are_known() {
     });
     let billing = &states(&opened.await.unwrap())[2].channels[1];
     assert_eq!((billing.name.as_str(), billing.next), ("billing", 10));
-    assert_eq!(billing.held[2], HeldRange { first: 8, count: 1, due: 0, attempts: 1, length: 0 });
+    assert_eq!(billing.held[2], HeldRange { first: 8, count: 1, due: 0, attempts: 0, length: 0 });
 }
 
 #[tokio::test]

@@ -253,7 +253,7 @@ async fn a_whole_log_is_read_whole() {
         assert_eq!(opened.report.damages, Vec::<String>::new());
         assert_eq!(read_all(&opened).await, (everything(), 0));
         let one = &opened.recovered.topics[0].state;
-        assert_eq!((one.next, one.mark, one.channels[0].held[0].attempts), (141, 141, 1));
+        assert_eq!((one.next, one.mark, one.channels[0].held[0].attempts), (141, 141, 0));
         assert_eq!(opened.recovered.topics.len(), 2);
         assert_eq!(opened.recovered.sequence_floor, (ROUNDS - 1) * 20 + 11);
     }

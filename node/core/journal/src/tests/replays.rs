@@ -355,7 +355,7 @@ fn check(recovered: Recovered, model: &Model, exact_cursor: bool) -> Result<(), 
                     prop_assert!(!exact_cursor && holding.recorded.is_none(), "{} is not held", number);
                     continue;
                 };
-                let known = holding.recorded.unwrap_or((0, 1));
+                let known = holding.recorded.unwrap_or((0, 0));
                 prop_assert!(
                     found == known || found == (holding.due, holding.attempts),
                     "{}: {:?}",
@@ -532,7 +532,7 @@ fn what_was_delivered_beyond_a_pause_waits_for_its_end() {
     ]);
     let channel = &recovered.topics[0].state.channels[0];
     assert_eq!(channel.next, 3);
-    assert_eq!(channel.held, [HeldRange { first: 1, count: 2, due: 0, attempts: 1, length: 0 }]);
+    assert_eq!(channel.held, [HeldRange { first: 1, count: 2, due: 0, attempts: 0, length: 0 }]);
 }
 
 #[test]
@@ -567,5 +567,5 @@ fn a_finished_message_that_was_reclaimed_uses_no_attempt_of_the_backlog_before_i
     ]);
     let channel = &recovered.topics[0].state.channels[0];
     assert_eq!(channel.next, 3);
-    assert_eq!(channel.held, [HeldRange { first: 1, count: 1, due: 0, attempts: 1, length: 0 }]);
+    assert_eq!(channel.held, [HeldRange { first: 1, count: 1, due: 0, attempts: 0, length: 0 }]);
 }

@@ -345,19 +345,12 @@ impl Driver {
     }
 
     async fn skip(&mut self, Target { topic, name, channel, .. }: &Target, pick: Pick) {
-        let mut torn = self.lists.clone();
         let list = self.list(topic).channel(name);
         let numbers = pick.among(list.numbers(|_| true));
         let last = numbers.last().copied().unwrap_or(0);
         // Those before a skipped one take turns with those behind it.
         list.unfinished.range_mut(..last).for_each(|(_, entry)| entry.in_line = false);
         list.skip(&numbers);
-
-        // One record names the skipped messages, and another those between them. If a crash leaves only one of the two, a start
-        // takes the others for delivered once: see rule 6 in the journal's FORMAT.md.
-        let passed = torn.get_mut(topic.name().as_str()).unwrap().channel(name).unfinished.range_mut(..last);
-        passed.for_each(|(_, entry)| entry.attempts = entry.attempts.max(1));
-        self.unsynced.push(torn);
         topic.skip(channel, &selector(numbers), false).await.unwrap();
     }
 
