@@ -35,6 +35,7 @@ mod answers;
 pub(crate) mod boundaries;
 pub(super) mod bounds;
 pub(crate) mod consumed;
+mod damaged;
 mod failover;
 pub(crate) mod figures;
 mod gate;
@@ -106,6 +107,7 @@ struct ChannelCore {
     finished_elsewhere: u64,
     /// How many damaged messages lay behind the cursor when that was last counted.
     passed_damaged: u64,
+    damaged: damaged::Damaged,
     known_replays: KnownReplays,
     /// Redeliveries of a failover that this process has queued or taken over, with their due times.
     resumed: RangeMap<u64>,
@@ -158,6 +160,7 @@ impl Channel {
             missed: 0,
             finished_elsewhere: 0,
             passed_damaged: 0,
+            damaged: damaged::Damaged::default(),
             known_replays: KnownReplays::default(),
             resumed,
             recovered: boundaries::Reentries::default(),
@@ -458,6 +461,7 @@ impl Channel {
     pub(super) fn snapshot(&self) -> ChannelState {
         let state = self.state.lock();
         let mut copied = state.queue.snapshot(&self.tail.lock());
+        copied.unknown = state.damaged.owed(&copied.unknown);
         drop(state);
         if self.topic.is_replica() {
             // The copies know for each channel what it lacks.

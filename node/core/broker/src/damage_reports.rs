@@ -1,4 +1,4 @@
-//! Lets readers hand messages in bad blocks to the [quarantine](crate::quarantine), which needs more than a reader has at hand.
+//! Lets readers report damaged messages. Telling all channels and the [quarantine](crate::quarantine) needs more than a reader has at hand.
 
 use bruit_delivery::tail::unread;
 use bruit_journal::{Run, store::ReadBack};

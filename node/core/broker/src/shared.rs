@@ -156,9 +156,9 @@ impl Shared {
         self.resyncs.lock().insert(topic.owner());
     }
 
-    /// Have the messages of `runs` quarantined that are missing from `records` because of a bad block.
-    pub(super) async fn quarantine_unread(&self, topic: &TopicKey, runs: &[Run], records: &[ReadBack]) {
-        if runs.first().is_some_and(|run| self.store.has_had_bad_block(run)) {
+    /// Report the messages of `runs` that are missing from `records`. Of a copy, only those in a bad block.
+    pub(super) async fn report_unread(&self, topic: &TopicKey, runs: &[Run], records: &[ReadBack]) {
+        if !topic.is_replica() || runs.first().is_some_and(|run| self.store.has_had_bad_block(run)) {
             for run in runs {
                 self.damage_reports.report(topic, run, records).await;
             }

@@ -180,7 +180,8 @@ mod tests {
         let unknown_on = |day| {
             let state = TopicState { next: first + 10, mark: first + 10, ..TopicState::default() };
             let lost = [(1, first), (first + 3, first + 4)].into_iter().collect();
-            let mut topic = RecoveredTopic { state, runs: RunList::default(), lost };
+            let mut topic =
+                RecoveredTopic { state, runs: RunList::default(), lost, finished_damaged: [].into() };
             start(day, 0).apply(&mut topic);
             assert!(topic.lost.contains(first + 10) && topic.lost.contains(first + 3));
             topic.lost.contains(1)

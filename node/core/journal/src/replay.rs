@@ -71,6 +71,8 @@ pub struct RecoveredTopic {
     pub runs: RunList,
     /// Numbers without a message that some channel has not finished: other nodes may have what the disk has lost.
     pub lost: RangeSet,
+    /// By channel: the damaged messages among those that it is done with.
+    pub finished_damaged: BTreeMap<String, RangeSet>,
 }
 
 /// The state from which a node continues.

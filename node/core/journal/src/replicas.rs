@@ -238,6 +238,7 @@ impl Replicas {
             state: topic.state.clone(),
             runs: topic.runs.clone(),
             lost: RangeSet::default(),
+            finished_damaged: BTreeMap::new(),
         })
     }
 

@@ -17,6 +17,7 @@ impl Channel {
         let mut state = self.change();
         let ranges = state.queue.finish(sequences, client.id, refused);
         let finished = ranges.iter().map(|range| range.end - range.start).sum();
+        state.damaged.finish(ranges.iter().cloned());
         if let Some(latencies) = &mut state.latencies {
             let (now, wall) = (self.shared.clock.now(), self.shared.clock.timestamp());
             ranges.into_iter().flatten().for_each(|sequence| latencies.finished(now, wall, sequence));

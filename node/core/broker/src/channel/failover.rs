@@ -44,6 +44,7 @@ impl Channel {
         if state.deleted {
             return false;
         }
+        state.damaged.reopen(&theirs.iter().collect());
         let mut tail = self.tail.lock();
         let finished: RangeSet =
             state.queue.redeliverable(&theirs.iter().collect(), &tail).into_iter().collect();

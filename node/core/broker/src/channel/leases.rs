@@ -56,6 +56,10 @@ impl Channel {
         }
 
         let found = state.queue.answer(now, deliveries, (outcome, takes_late), &self.tail.lock());
+        if outcome == Outcome::Finish {
+            let done = deliveries.iter().zip(&found).filter(|(_, found)| matches!(found, Found::Done));
+            state.damaged.finish(done.map(|(it, _)| it.sequence..it.sequence.saturating_add(1)));
+        }
         self.follow_up(&mut state);
         state.waiters.wake_next();
         found

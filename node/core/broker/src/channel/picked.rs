@@ -194,6 +194,7 @@ impl Channel {
         let redeliveries = state.queue.redeliverable(ranges, &tail);
         let messages = redeliveries.iter().map(|range| range.end - range.start).sum();
         if !dry {
+            state.damaged.reopen(ranges);
             let (step, at_once) = steps(rate, messages);
             let pace = Pace { now: clock.now(), since: queued.encode(), step, at_once };
             tail.redeliveries += 1;
@@ -228,8 +229,8 @@ impl Channel {
         messages
     }
 
-    /// Deliver messages that the journal had lost, except those `finished` at another node: all, if that has never heard of
-    /// the channel and the channel gets what is published. `was_damaged` means that they were lost while the node ran.
+    /// Deliver messages that the journal had lost, except those finished here, or `finished` at another node. If that has never heard of
+    /// the channel, only one that gets what is published delivers any. `was_damaged` means that they were lost while the node ran.
     pub(crate) fn restore(self: &Arc<Self>, run: &Run, finished: Option<&RangeSet>, was_damaged: bool) {
         let none = if self.follows { RangeSet::default() } else { RangeSet::from_iter([(0, u64::MAX)]) };
         let clock = &self.shared.clock;
@@ -238,7 +239,9 @@ impl Channel {
         if state.deleted {
             return;
         }
-        let finished = finished.unwrap_or(&none);
+        let mut done = state.damaged.take(run.span);
+        done.extend(finished.unwrap_or(&none).within(run.span.first, run.span.end()));
+        let finished = &done;
         if was_damaged {
             state.queue.repair(run, finished, at, &self.tail.lock());
         } else {

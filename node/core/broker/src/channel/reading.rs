@@ -100,7 +100,7 @@ impl Channel {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
-        self.shared.quarantine_unread(&self.topic, runs, &records).await;
+        self.shared.report_unread(&self.topic, runs, &records).await;
         for run in runs {
             if self.tail.lock().forget_unread(run, &records) {
                 self.shared.request_resync(&self.topic);

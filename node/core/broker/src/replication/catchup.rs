@@ -158,7 +158,7 @@ impl CatchUp {
         };
         self.wanted.remove(0, end);
         if self.is_served {
-            self.topic.shared().quarantine_unread(self.topic.key(), &runs, &records).await;
+            self.topic.shared().report_unread(self.topic.key(), &runs, &records).await;
             // Otherwise the reader would count as complete, and a replica with an intact copy could be released.
             runs.iter().for_each(|run| self.topic.note_unread(run, &records));
         }

@@ -62,6 +62,7 @@ impl Broker {
 
             let wanted =
                 unfinished.intersection(&reentered(&channel, described, theirs.removed_here.get(name)));
+            channel.reopen_damaged(&wanted);
             let finished = channel.finished_among(&wanted);
             if !finished.is_empty() {
                 tracing::warn!(

@@ -98,7 +98,7 @@ fn forget(broker: &Broker, log: &Log, run: &Run) {
     let (was_indexed, owed) = match log {
         Log::Own(topic) => {
             let owed = owed(topic, run);
-            (topic.with_tail(|tail| tail.forget_unread(run, &[])), Some(owed))
+            (topic.forget_unread(run, &[]), Some(owed))
         }
         Log::Copy(key) => {
             if let Some(served) = broker.served.get(key.as_str()) {

@@ -133,6 +133,59 @@ async fn damage_that_a_catch_up_meets_is_repaired_and_never_called_finished() {
     assert_each_comes_once(&owner, &topic, "c").await;
 }
 
+/// What each channel of the owner is left with, once a replica that was told of the damage has repaired it.
+async fn left_after_repair(owner: &Fixture, replica: &Fixture, channels: [&str; 3]) -> [u64; 3] {
+    let topic = owner.topic("t");
+    replicate(owner, &topic, replica, (0, 0)).await;
+    repair(owner, &topic, replica).await;
+    channels.map(|name| topic.channel(name).unwrap().unfinished())
+}
+
+#[tokio::test]
+async fn a_damaged_message_comes_back_only_to_the_channels_that_are_owed_it() {
+    for finder in ["catch-up", "scrub", "consumer", "start"] {
+        let (mut owner, replica) = (start().await, start().await);
+        let topic = owner.topic("t");
+        let (done, slow) = (owner.consumer(&topic, "done"), owner.consumer(&topic, "slow"));
+        fill(&owner, &topic).await;
+        replicate(&owner, &topic, &replica, ALL).await;
+        done.consume(3).await;
+        owner.consumer(&topic, "later");
+        rot(&owner).await;
+        let mut left = 3;
+        match finder {
+            "catch-up" => read_back(&topic).await,
+            "scrub" => drop(scrub::pass(&owner.broker, Part::Backlog).await),
+            "consumer" => left -= slow.consume(2).await.len() as u64,
+            _ => owner = owner.killed().await,
+        }
+        assert_eq!(
+            left_after_repair(&owner, &replica, ["done", "later", "slow"]).await,
+            [0, 0, left],
+            "{finder}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn after_the_damage_a_fin_a_new_channel_and_a_replay_count_too() {
+    let (owner, replica) = (start().await, start().await);
+    follow(&owner, &[("t", "keep", "7d")]);
+    let topic = owner.topic("t");
+    let (busy, replayed) = (owner.consumer(&topic, "busy"), owner.consumer(&topic, "replayed"));
+    fill(&owner, &topic).await;
+    replicate(&owner, &topic, &replica, ALL).await;
+    replayed.consume(3).await;
+    busy.hold(3).await;
+    rot(&owner).await;
+    read_back(&topic).await;
+
+    busy.finish(&[1, 2, 3]);
+    owner.consumer(&topic, "new");
+    replayed.channel.redeliver(&RangeSet::from_iter([ALL]), 0, false);
+    assert_eq!(left_after_repair(&owner, &replica, ["busy", "new", "replayed"]).await, [0, 0, 3]);
+}
+
 #[tokio::test]
 async fn a_replica_that_serves_a_damaged_copy_asks_another_replica_for_it() {
     let (owner, serving, intact) = (start().await, start().await, start().await);

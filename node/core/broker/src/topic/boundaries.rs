@@ -189,6 +189,7 @@ impl Topic {
         if numbers.is_empty() || !channel.follows() {
             return;
         }
+        channel.reopen_damaged(&RangeSet::from_iter([numbers.clone()]).difference(removed));
         let stored = RangeSet::from_iter(self.with_tail(|tail| tail.existing(numbers.clone())));
         let mut missed = stored.difference(removed).difference(&self.cancelled());
         if missed.is_empty() {
@@ -322,6 +323,8 @@ impl Topic {
         let (start, queue) = self.queue_from(name, first);
         tracing::debug!("channel {name} of {} begins at {start}", self.key);
         let channel = self.make_channel(name.clone(), queue);
+        let earlier: RangeSet = self.with_tail(|tail| tail.damaged.within(0, start).collect());
+        channel.note_damaged(&earlier, &earlier);
         core.channels.insert(name.clone(), Arc::clone(&channel));
         channel.follow_policies(&self.shared.policies());
         self.change(&mut core, Some(name), Op::ChannelCreated { first: start, follows: channel.follows() });

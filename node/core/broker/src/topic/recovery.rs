@@ -34,7 +34,7 @@ impl Topic {
         beginnings: &Beginnings,
         mut replays: ByChannel,
     ) -> Arc<Self> {
-        let RecoveredTopic { state, runs, lost } = recovered;
+        let RecoveredTopic { state, runs, lost, finished_damaged } = recovered;
         let mut tail = Tail::new(runs, state.next, state.mark);
         tail.lost = lost;
         tail.message_count = state.message_count;
@@ -67,6 +67,7 @@ impl Topic {
             channel.recover_replays(replays.remove(name.as_str()).unwrap_or_default(), held);
             channel.learn(leases, monotonic, true);
             channel.recover_reentries(reentries);
+            finished_damaged.get(name.as_str()).inspect(|numbers| channel.note_damaged(numbers, numbers));
             channel.follow_policies(&shared.policies());
             channel.recover_beginning(beginnings.get(&state.name, name.as_str()));
             channel.start();

@@ -156,9 +156,26 @@ impl Topic {
 
     /// Forget the messages of `run` that are missing from `records`, and have the replicas asked for them.
     pub(crate) fn note_unread(&self, run: &Run, records: &[ReadBack]) {
-        if self.with_tail(|tail| tail.forget_unread(run, records)) {
+        if self.forget_unread(run, records) {
             self.shared.request_resync(&self.key);
         }
+    }
+
+    /// Forget those messages, but not which channels are done with them. Return whether there are any.
+    pub(crate) fn forget_unread(&self, run: &Run, records: &[ReadBack]) -> bool {
+        let damaged = RangeSet::from_iter(self.with_tail(|tail| tail.damaged_in(run, records)));
+        if damaged.is_empty() {
+            return false;
+        }
+        // No checkpoint, description or new channel comes in between.
+        let core = self.core.lock();
+        // Once the body of a dead letter is gone, only its source keeps it wanted.
+        let of_dead_letters = core.channels.values().filter(|channel| !channel.follows());
+        let damaged = of_dead_letters.fold(damaged, |damaged, it| it.finished_among(&damaged));
+        for channel in core.channels.values() {
+            channel.note_damaged(&damaged, &channel.finished_among(&damaged));
+        }
+        self.tail.lock().forget_unread(run, records)
     }
 
     /// The messages that a replica has to have, because a lasting channel has not finished them or none has seen them.

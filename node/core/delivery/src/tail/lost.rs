@@ -35,16 +35,21 @@ pub fn unread(run: &Run, records: &[ReadBack]) -> Vec<Range<u64>> {
 }
 
 impl Tail {
-    /// Forget the messages of `run` that are missing from `records`, which were read back from it: they are
-    /// damaged. Keep those that were moved or repaired meanwhile. Return whether any are lost.
-    pub fn forget_unread(&mut self, run: &Run, records: &[ReadBack]) -> bool {
+    /// The messages of `run` that are missing from `records`, which were read back from it: they are damaged. Those that were
+    /// moved or repaired meanwhile are not.
+    pub fn damaged_in(&self, run: &Run, records: &[ReadBack]) -> Vec<Range<u64>> {
         let mut missing = unread(run, records);
         let is_there =
             |now: &Run| now.segment == run.segment && now.offset < run.offset.saturating_add(run.len);
         missing.retain(|range| {
             self.runs.at_or_after(range.start).is_some_and(|now| now.span.first < range.end && is_there(now))
         });
+        missing
+    }
 
+    /// Forget [those](Self::damaged_in) messages. Return whether any are lost.
+    pub fn forget_unread(&mut self, run: &Run, records: &[ReadBack]) -> bool {
+        let missing = self.damaged_in(run, records);
         for &Range { start, end } in &missing {
             self.runs.remove(start, end);
             self.lost.insert(start, end);

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{ChannelReplay, RecoveredTopic};
 use crate::{
     checkpoint::TopicState,
-    index::{Run, RunList},
+    index::{LEFT_OUT, Run, RunList},
     known_replays::ByChannel,
     ranges::RangeSet,
     record::Op,
@@ -106,6 +106,7 @@ impl TopicReplay {
 
         let emptied = self.emptied();
         let lost = self.unknown();
+        let finished_damaged = self.finished_damaged(&lost);
         let flows = self.has_followers() && !self.state.paused;
         let Self { mut state, mut runs, channels } = self;
 
@@ -127,7 +128,7 @@ impl TopicReplay {
             "{} would use the number of a stored message again",
             state.name
         );
-        RecoveredTopic { state, runs, lost }
+        RecoveredTopic { state, runs, lost, finished_damaged }
     }
 
     /// The topic as [`finish`](Self::finish) returns it, so that every unfinished message is delivered.
@@ -151,6 +152,26 @@ impl TopicReplay {
             .filter(|run| run.due > 0)
             .for_each(|run| skipped.remove(run.span.first, run.span.end()));
         self.channels.values().fold(skipped, |emptied, channel| emptied.intersection(&channel.finished))
+    }
+
+    /// By channel: the damaged messages among the `lost` ones that it has finished, or that lie before its beginning.
+    ///
+    /// The wide gap of a start is no damage. A channel behind it may have been lost with the messages in it, and made again. Dead
+    /// letters are left out too: once their body is gone, only their source keeps them wanted.
+    fn finished_damaged(&self, lost: &RangeSet) -> BTreeMap<String, RangeSet> {
+        let of_dead_letters = self.channels.values().filter(|channel| !channel.follows());
+        let lost = of_dead_letters.fold(lost.clone(), |lost, it| lost.intersection(&it.finished));
+        let finished = |channel: &ChannelReplay| -> RangeSet {
+            lost.intersection(&channel.finished)
+                .iter()
+                .filter(|(first, end)| end - first < LEFT_OUT)
+                .collect()
+        };
+        let followers = self.channels.iter().filter(|(_, channel)| channel.follows());
+        let all = followers.map(|(name, channel)| (name, finished(channel)));
+        all.filter(|(_, numbers)| !numbers.is_empty())
+            .map(|(name, numbers)| (name.clone(), numbers))
+            .collect()
     }
 
     /// Numbers without a message that some channel has not finished, or that none has seen.
