@@ -10,7 +10,7 @@ use std::{
 
 use bruit_tests::{
     Node, Options,
-    pull::{answer, pull_one},
+    pull::{answer, pull},
     wait,
 };
 
@@ -68,8 +68,9 @@ fn workers_leave_the_background_thread_alone() {
     let node = Node::start();
     node.client().publish_all("t", &["x"; MESSAGES as usize]);
     let before = ["bruit-back", "bruit-requests"].map(|name| turns(&node, name));
-    for _ in 0..MESSAGES {
-        answer(&node, "/ack", &[pull_one(&node, "n=1")]);
+    // A lone worker that takes one job at a time would move to the data plane.
+    for _ in 0..MESSAGES / 2 {
+        answer(&node, "/ack", &pull(&node, "n=2&wait=20s"));
     }
     let (background, requests) = (turns(&node, "bruit-back"), turns(&node, "bruit-requests"));
     assert!(

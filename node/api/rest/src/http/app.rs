@@ -1,6 +1,10 @@
 //! Takes a request through its route: checks, permissions, the handler and the audit. One that matches no route gets NSQ's response.
 
-use std::{future::ready, sync::Arc, time::UNIX_EPOCH};
+use std::{
+    future::ready,
+    sync::{Arc, atomic::AtomicU64},
+    time::UNIX_EPOCH,
+};
 
 use axum::{
     body::Body,
@@ -61,13 +65,23 @@ pub struct App {
     /// The header `Date` of the last response, with its second since 1970.
     date: Mutex<Option<(u64, HeaderValue)>>,
     extension: Option<Arc<dyn Extension>>,
+    /// Counts the requests for single jobs, so that a connection can tell whether it is the only one that sends them.
+    pub(super) job_requests: AtomicU64,
 }
 
 impl App {
     pub(super) fn new(state: HttpState, routes: impl IntoIterator<Item = Vec<Route>>) -> Self {
         let table = Table(routes.into_iter().flatten().collect());
         let origins = Origins::new(&state.config);
-        Self { state, table, refusing: None, origins, date: Mutex::default(), extension: None }
+        Self {
+            state,
+            table,
+            refusing: None,
+            origins,
+            date: Mutex::default(),
+            extension: None,
+            job_requests: AtomicU64::new(0),
+        }
     }
 
     pub(super) fn extended(self, extension: Option<Arc<dyn Extension>>) -> Self {

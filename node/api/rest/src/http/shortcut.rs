@@ -4,6 +4,8 @@
 //! There are two reasons. hyper keeps 16 KB for each connection, also while a pull waits. And a publish that is read in the
 //! background wakes the data plane for its commit, and the background again for its answer, which costs more than the publish.
 //! So a connection that keeps publishing moves to the data plane, and moves back before any other request is begun.
+//! An ack waits for a commit too, so the same goes for a worker that takes one job at a time, but only while there is no other: several
+//! share their commits, and together they would hold the data plane up.
 //!
 //! **Invariant:** only a request that is whole, small and plainly framed is taken. Whatever is doubtful goes to hyper with all its
 //! bytes, so that refusing bad HTTP is left to one parser.
@@ -13,7 +15,7 @@ use std::{
     io::{self, Write},
     mem,
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     task::{Context, Poll},
     time::Duration,
 };
@@ -47,7 +49,7 @@ const POST: &[u8] = b"POST /";
 /// The requests that the data plane may serve.
 const PUBLISHES: [&str; 3] = ["/pub?", "/mpub?", "/publish?"];
 const SQS_SEND: &[u8] = b"AmazonSQS.SendMessage";
-/// Publishes in a row after which a connection moves. That does not pay for a client that mixes its requests.
+/// Such requests in a row after which a connection moves. That does not pay for a client that mixes its requests.
 const STREAK: u8 = 4;
 /// Most headers of a request.
 const HEADERS_MAX: usize = 32;
@@ -67,8 +69,10 @@ struct Shortcut {
     exit: Exiting,
     /// Bytes that are read and not answered.
     input: BytesMut,
-    /// How many of the latest requests were all publishes.
-    publishes: u8,
+    /// How many of the latest requests could all have been served by the data plane.
+    streak: u8,
+    /// The number of the next [request for a job](App::job_requests), unless another connection sends one first.
+    next_job: u64,
     /// Who has sent the first bare publish. Later ones are not looked at for that.
     caller: Option<Box<Caller>>,
     /// Ends a wait for input. Moving one timer costs less than a new one for each request.
@@ -102,6 +106,8 @@ struct Post {
     head_len: usize,
     body_len: usize,
     is_publish: bool,
+    /// Whether it is an ack, or a pull of one message.
+    is_job: bool,
     /// The topic, if this is a `/pub` with no other parameter, and not from a browser.
     bare: Option<TopicName>,
 }
@@ -121,7 +127,8 @@ impl Shortcut {
             peer,
             exit,
             input: BytesMut::new(),
-            publishes: 0,
+            streak: 0,
+            next_job: 0,
             caller: None,
             timer: Box::pin(sleep(IDLE_MAX)),
         }
@@ -149,11 +156,16 @@ impl Shortcut {
     async fn answer_on(&mut self, here: Thread) -> Result<(), Stop> {
         loop {
             let post = self.receive().await?;
-            let is_steady = post.is_publish && self.publishes >= STREAK;
+            let is_suited =
+                post.is_publish || (post.is_job && self.app.job_requests.load(Relaxed) == self.next_job);
+            let is_steady = is_suited && self.streak >= STREAK;
             if is_steady != (here == Thread::DataPlane) {
                 return Ok(());
             }
-            self.publishes = if post.is_publish { self.publishes.saturating_add(1) } else { 0 };
+            self.streak = if is_suited { self.streak.saturating_add(1) } else { 0 };
+            if post.is_job {
+                self.next_job = self.app.job_requests.fetch_add(1, Relaxed) + 1;
+            }
 
             let state = &self.app.state;
             let needs_no_check = state.front.guard().is_none()
@@ -313,7 +325,13 @@ fn front(input: &[u8]) -> Front {
     let bare = name.filter(|name| !needs_route && !name.contains('#')).and_then(|name| name.parse().ok());
     let is_publish = head.path.is_some_and(|target| PUBLISHES.iter().any(|path| target.starts_with(path)))
         || head.headers.iter().any(|it| it.value == SQS_SEND && it.name.eq_ignore_ascii_case("x-amz-target"));
-    Front::Post(Post { head_len, body_len, is_publish, bare })
+    Front::Post(Post { head_len, body_len, is_publish, is_job: head.path.is_some_and(is_job), bare })
+}
+
+/// Whether a request with this target is an ack, or a pull of one message.
+fn is_job(target: &str) -> bool {
+    let is_single = |query: &str| query.split('&').all(|it| it == "n=1" || !it.starts_with("n="));
+    target.starts_with("/ack?") || target.strip_prefix("/pull?").is_some_and(is_single)
 }
 
 /// The length of a request's body, if at most one header is about that, and none asks anything more of the connection.
@@ -391,8 +409,13 @@ mod tests {
         for len in 0..text.len() {
             assert_eq!(front(&text[..len]), Front::Partial, "{len}");
         }
-        let publish =
-            Post { head_len: text.len() - 5, body_len: 5, is_publish: true, bare: "t".parse().ok() };
+        let publish = Post {
+            head_len: text.len() - 5,
+            body_len: 5,
+            is_publish: true,
+            is_job: false,
+            bare: "t".parse().ok(),
+        };
         assert_eq!(front(&[&text[..], b"GET /"].concat()), Front::Post(publish));
     }
 
@@ -400,6 +423,12 @@ mod tests {
     fn a_post_without_a_length_has_no_body() {
         let Front::Post(post) = posted("/pull?topic=t", "") else { panic!("it is taken") };
         assert_eq!((post.body_len, post.is_publish), (0, false));
+    }
+
+    #[test]
+    fn only_a_worker_that_takes_single_jobs_may_move() {
+        assert!(["/ack?topic=t", "/pull?topic=t", "/pull?n=1&topic=t"].into_iter().all(is_job));
+        assert!(!["/pull?topic=t&n=10", "/pub?topic=t", "/stats"].into_iter().any(is_job));
     }
 
     #[test]
