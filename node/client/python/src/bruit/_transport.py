@@ -205,7 +205,8 @@ class Transport:
         if self.nodes.discovers:
             query = {"tls": json.dumps(node.scheme == "https")} | ({"zone": self.nodes.zone} if self.nodes.zone else {})
             with suppress(BruitError):  # A sidecar names no nodes.
-                request = Request("/mesh/entrances", query, method="GET")
+                # A node serves a connection more slowly once it has carried a GET.
+                request = Request("/mesh/entrances", query, headers={"Connection": "close"}, method="GET")
                 response = self._authorized(node, request, self.token.read(self.timeout), self.timeout / 3)
                 with _lock():
                     self.nodes.learn(node, response)
