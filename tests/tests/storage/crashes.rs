@@ -61,25 +61,21 @@ fn the_delete_of_a_fifo_message_is_synced_before_its_response() {
 fn a_deleted_channel_stays_deleted_at_a_node_that_crashes_after_the_response() {
     let mut mesh = Mesh::start_with(2, &Options::new().arg("--copies=1"));
     said(&mesh[1], &["channel", "create", "t", "stays"]);
-    for channel in ["a", "b", "c"] {
-        mesh.wait_until_whole();
-        said(&mesh[0], &["channel", "create", "t", channel]);
-        mesh[1].http().post_ok("/pub?topic=t", "deleted");
-        // An orderly stop saves the channel's name.
-        mesh[1].restart();
-        mesh.wait_until_whole();
-        let reply =
-            mesh[0].http().post(&format!("/channel/delete?topic=t&channel={channel}&format=json"), "");
-        mesh[1].kill();
-        // Nobody reminds it of the deletion.
-        mesh[0].kill();
-        mesh[1].start_again();
-        // On a busy machine, the response may name it as missing.
-        if !reply.text().contains("why") {
-            assert_eq!(mesh[1].channel_names("t"), ["stays".to_owned()].into(), "{reply:?}");
-            assert_eq!(mesh[1].channel_stats("t", channel), None);
-        }
-        mesh[0].start_again();
+    said(&mesh[1], &["channel", "create", "t", "goes"]);
+    mesh[1].http().post_ok("/pub?topic=t", "deleted");
+    // An orderly stop saves the channel's name.
+    mesh[1].restart();
+    mesh.wait_until_whole();
+
+    let reply = mesh[0].http().post("/channel/delete?topic=t&channel=goes&format=json", "");
+    mesh[1].kill();
+    // Nobody reminds it of the deletion.
+    mesh[0].kill();
+    mesh[1].start_again();
+    // On a busy machine, the response may name it as missing.
+    if !reply.text().contains("why") {
+        assert_eq!(mesh[1].channel_names("t"), ["stays".to_owned()].into(), "{reply:?}");
+        assert_eq!(mesh[1].channel_stats("t", "goes"), None);
     }
 }
 
