@@ -68,7 +68,7 @@ fn a_time_that_a_publisher_has_copied_does_not_count() {
     let node = Node::start();
     said(&node, &["channel", "create", "t", "c"]);
     said(&node, &["policy", "set", "t", "dedupe=90m by body"]);
-    let time = |hours| (wait::now_ms() - hours * HOUR).to_string();
+    let time = |hours: u64| (wait::now_ms() - hours * HOUR).to_string();
     node.http().post_ok("/pub?topic=t", "open");
 
     let message = json!({ "body": "open", "headers": { "Bruit.Time": time(3) } });
@@ -79,8 +79,7 @@ fn a_time_that_a_publisher_has_copied_does_not_count() {
         "SendMessage",
         &json!({ "QueueUrl": URL, "MessageBody": "open", "MessageAttributes": attributes }),
     );
-    let (address, header) = (node.tcp_address().to_string(), format!("bruit.time: {}", time(9)));
-    said(&node, &["pub", "t", "open", "--nsqd-tcp-address", &address, "--header", &header]);
+    said(&node, &["pub", "t", "open", "--header", &format!("bruit.time: {}", time(9))]);
     assert_eq!(bodies(&node).len(), 1);
 }
 
