@@ -155,7 +155,7 @@ async fn a_damaged_message_comes_back_only_to_the_channels_that_are_owed_it() {
         let mut left = 3;
         match finder {
             "catch-up" => read_back(&topic).await,
-            "scrub" => drop(scrub::pass(&owner.broker, Part::Backlog).await),
+            "scrub" => assert!(!owner.broker.read_back(None).await),
             "consumer" => left -= slow.consume(2).await.len() as u64,
             _ => owner = owner.killed().await,
         }
