@@ -55,6 +55,7 @@ mod orders;
 mod policies;
 mod policy_edits;
 mod policy_history;
+mod pushes;
 mod registrants;
 mod removals;
 mod restamp;
@@ -89,6 +90,8 @@ pub use policies::{POLICIES_MAX, POLICY_MAX, Policy};
 pub(crate) use policies::{differing, history_at, naming, policy_at, policy_in};
 pub use policy_edits::PolicyEdit;
 pub use policy_history::PolicyHistory;
+pub use pushes::PushPattern;
+pub(crate) use pushes::Pushers;
 use registrants::Registrants;
 pub use removals::Removal;
 use save::Additions;
@@ -154,6 +157,7 @@ pub struct Catalogue {
     policies: Arc<Policies>,
     policy_histories: Arc<Histories>,
     homes: Arc<Homes>,
+    pushes: pushes::Pushes,
     /// By node: of whose messages it has copies.
     failovers: BTreeMap<(NodeId, u8), failovers::FailoverNote>,
     /// What each node has last said about its disk and itself.
@@ -404,6 +408,7 @@ impl Catalogue {
         let hidden = Arc::clone(&self.hidden);
         let complete = self.with_complete_lists(&storages);
         let view = View::new(self.me, members, registrants, names, hidden, failover_nodes, complete);
+        let view = view.with_pushers(&self.pushes.all);
         Arc::new(view.with_notes(&self.policies, &self.policy_histories, &self.homes, storages))
     }
 

@@ -52,7 +52,7 @@ pub use catalogue::{
     PolicyHistory, Removal, Seniority, Storage, Term, Unsaved, Verb, rank, saved_notes,
 };
 #[doc(hidden)]
-pub use catalogue::{PolicyEdit, Step, Unlisted};
+pub use catalogue::{PolicyEdit, PushPattern, Step, Unlisted};
 pub use clones::{Claim, CloneDatagram, Precedence};
 #[doc(hidden)]
 pub use config::view_interval;

@@ -16,6 +16,7 @@ mod join;
 mod listing;
 mod lives;
 mod policies;
+mod pushes;
 mod roll_call;
 mod slowness;
 mod spread;

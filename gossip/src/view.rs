@@ -5,6 +5,7 @@
 
 mod choice;
 mod holdings;
+mod pushes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -104,6 +105,7 @@ pub struct View {
     policies: Arc<Policies>,
     policy_histories: Arc<Histories>,
     homes: Arc<Homes>,
+    pushers: Arc<crate::catalogue::Pushers>,
     failover_nodes: FailoverNodes,
     storages: BTreeMap<NodeId, Statement>,
 }
@@ -146,8 +148,9 @@ impl View {
                 !own.any(|endpoint| known.contains(&endpoint))
             });
         }
-        let (policies, policy_histories, homes, storages) = Default::default();
+        let (policies, policy_histories, homes, pushers, storages) = Default::default();
         Self {
+            pushers,
             me,
             members,
             held,

@@ -71,7 +71,7 @@ impl Catalogue {
 
         let pages = self.failovers.range((node, 0)..=(node, u8::MAX)).map(|((_, page), _)| *page);
         let keys = Vec::from_iter(pages.map(|page| failover_key(node, page)).chain([storage_key(node)]));
-        for key in keys {
+        for key in keys.into_iter().chain(self.pushes.keys_of(node)) {
             self.delete_status(now, &key, generation);
         }
     }
@@ -94,7 +94,8 @@ impl Catalogue {
     /// Forget the strangers whose time is up.
     pub(crate) fn forget_strangers(&mut self, now: Now) {
         let with_status = self.storages.keys().chain(self.failovers.keys().map(|(node, _)| node));
-        let heard_of = self.facts.keys().chain(with_status).copied();
+        let heard_of =
+            self.facts.keys().chain(with_status).chain(self.pushes.all.values().flatten()).copied();
         let strangers = BTreeSet::from_iter(heard_of.filter(|node| self.is_stranger(*node)));
 
         let before = std::mem::take(&mut self.hosts.strangers);

@@ -27,6 +27,7 @@
 //! 11  where a channel of a retired node began: see `skipped`
 //! 12  an absent node of which no unfinished message is left: see `departures`
 //! 13  a node that is no longer listed, but may come back: see `unlisted`
+//! 14  a channel that a node pushes in all topics that match a pattern: see `pushes`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +35,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{
-    Catalogue, Heard, Merged, boundaries, failovers::FAILOVER, news::NEWS_MAX, storage::STORAGE, unlisted,
+    Catalogue, Heard, Merged, boundaries, failovers::FAILOVER, news::NEWS_MAX, pushes::PUSH,
+    storage::STORAGE, unlisted,
 };
 use crate::{
     Name, NodeId, Now,
@@ -89,7 +91,7 @@ impl<'a> Note<'a> {
     /// A node writes its status as it starts, before it knows the mesh's time. If that stamp advanced the hybrid clocks, each
     /// start with a fast clock would push the stamps of the whole mesh ahead. It only has to win over the status before.
     pub(super) fn status_of(&self) -> Option<NodeId> {
-        let [STORAGE | FAILOVER, rest @ ..] = self.key else { return None };
+        let [STORAGE | FAILOVER | PUSH, rest @ ..] = self.key else { return None };
         Some(NodeId::new(u64::from_le_bytes(*rest.first_chunk()?)))
     }
 
@@ -284,6 +286,7 @@ impl Catalogue {
         self.note_lag(&note);
         self.note_log_end(&note);
         self.note_home(&note);
+        self.note_push(&note);
         self.forget_obsolete(&note);
         Some(())
     }

@@ -142,7 +142,10 @@ impl Note<'_> {
     /// Whether the note is saved with the names.
     pub(super) const fn is_saved(&self) -> bool {
         self.is_delivery()
-            || matches!(self.key, [super::skipped::SKIPPED | super::unlisted::UNLISTED, ..])
+            || matches!(
+                self.key,
+                [super::skipped::SKIPPED | super::unlisted::UNLISTED | super::pushes::PUSH, ..]
+            )
             || matches!(
                 self.key,
                 [NAME | GONE | POLICY | super::lags::LAG | super::homes::HOME | super::log_ends::LOG_END, ..]

@@ -93,6 +93,8 @@ impl Mesh {
             self.catalogue_swept = now.elapsed;
             self.catalogue.forget_strangers(now);
             self.catalogue.forget_log_ends(now);
+            let restated = self.catalogue.restate_pushes(now);
+            self.tell_notes(restated);
         }
 
         let is_full = self.catalogue.is_full() || self.roster.len() >= MEMBERS_MAX;

@@ -229,3 +229,33 @@ fn a_settings_file_names_applications_and_a_bad_entry_stops_the_start() {
         assert!(!status.success() && log.contains(says), "{entry}: {log}");
     }
 }
+
+#[test]
+fn a_pattern_gets_the_topics_that_appear_while_its_node_is_away_until_its_setting_goes() {
+    let (mut node, app) = (Node::start(), App::start(accepts));
+    let mut pusher = app.options("shop.*/audit").join(&node).start();
+    node.client().publish("shop.0", "while it runs");
+    app.wait_for(1);
+    pusher.terminate();
+
+    // The pattern is on every node's disk.
+    node.http().post_ok("/topic/create?topic=other", "");
+    node.restart();
+    for topic in ["shop.1", "shop.2#ephemeral", "stock"] {
+        drop(node.consumer(topic, "billing", 0));
+        assert_eq!(node.channel_stats(topic, "audit").is_some(), topic == "shop.1");
+    }
+    pusher.start_again();
+    node.http().post_ok(&format!("/mesh/join?peer={}", pusher.gossip_address()), "");
+    node.client().publish("shop.1", "first");
+    wait::until("it is pushed", || app.all("body").contains(&"first".to_owned()));
+
+    pusher.terminate();
+    let _without = Options::new().data_path(pusher.data_path()).join(&node).start();
+    let mut topics = (3..).map(|number| format!("shop.{number}"));
+    wait::until("new topics begin without the channel", || {
+        let topic = topics.next().unwrap();
+        node.client().publish(&topic, "x");
+        node.channel_stats(&topic, "audit").is_none()
+    });
+}

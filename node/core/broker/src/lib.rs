@@ -8,6 +8,7 @@
 //! **Invariants:** no message body is copied between the journal's buffer and a consumer's socket on first delivery. No
 //! lock is held over an await. No task or timer exists per message. No module imports one that imports it.
 
+mod beginnings;
 mod boundaries;
 mod broadcasts;
 mod cancelled;
@@ -61,7 +62,7 @@ pub use bruit_delivery::{
     wait_queue::WaitState,
     window::{NotYours, Slot, Window},
 };
-pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
+pub use bruit_journal::{admission::Refused, matches, numbering::Numbering, ranges::RangeSet};
 #[doc(hidden)]
 pub use bruit_policy::{
     ALL_DECLARABLE, ALL_KEYS, Deduplication, Kind as PolicyKind, Trait as PolicyTrait, UNCLAIMED, UNUSED,
@@ -78,6 +79,7 @@ pub use bruit_policy::{
 #[doc(hidden)]
 pub use self::clock::{MeshMs, NodeMs, WallMs};
 pub use self::{
+    beginnings::Beginnings,
     changes::{ChangedNames, Changes},
     channel::{
         Channel, SubscribeError,
@@ -98,7 +100,7 @@ pub use self::{
     },
     opening::{Opening, Tasks},
     quotas::{Charge, QuotaUsage},
-    registry::{Beginnings, Broker, JournalStats},
+    registry::{Broker, JournalStats},
     removals::Missed,
     replication::{
         catchup::CatchUp,

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
+    beginnings::Beginnings,
     changes::Changes,
     channel::Channel,
     clock::Clock,
@@ -32,34 +33,6 @@ use crate::{
 
 /// Bytes of an unfinished command that a connection may always hold, whatever the others do.
 const UNFINISHED_FREE: usize = 64 * 1024;
-
-/// Names the channels with which a new topic begins.
-pub trait Beginnings: Send + Sync {
-    /// The channels that the mesh knows of the topic, without ephemeral ones.
-    fn channels(&self, topic: &TopicName) -> Vec<ChannelName>;
-
-    /// Those of them that the mesh has paused, and `None` if it has paused the topic.
-    #[doc(hidden)]
-    fn pauses(&self, _topic: &TopicName) -> Vec<Option<ChannelName>> {
-        Vec::new()
-    }
-
-    /// Whether the mesh knows ephemeral ones too.
-    #[doc(hidden)]
-    fn has_ephemeral_channels(&self, _topic: &TopicName) -> bool {
-        false
-    }
-
-    /// Whether the dead letters of one of the mesh's channels move to the topic.
-    #[doc(hidden)]
-    fn takes_dead_letters(&self, _topic: &TopicName, _policies: &Policies) -> bool {
-        false
-    }
-
-    /// Whether others must be asked for more channels. The topic then hides its messages from its channels until
-    /// [`Topic::release`].
-    fn must_ask(&self, topic: &Arc<Topic>) -> bool;
-}
 
 /// The topics and connections of a node.
 #[derive(derive_more::Debug)]
@@ -292,7 +265,9 @@ impl Broker {
         // Hold back messages before the topic can be found. Otherwise a message could miss a channel that is still
         // to be created. Wait before asking, because the answer may come before `must_ask` returns.
         topic.wait();
-        for channel in beginnings.map_or_else(Vec::new, |beginnings| beginnings.channels(name)) {
+        // A new channel would bring a restored topic back, although it may have been deleted.
+        let pushed = beginnings.filter(|_| !is_restored).into_iter().flat_map(|it| it.pushed(name));
+        for channel in beginnings.into_iter().flat_map(|it| it.channels(name)).chain(pushed) {
             // Other nodes must keep the channels that exceed this node's limits.
             match topic.channel_or_create(&channel) {
                 Ok(channel) => channel.note_beginning(),

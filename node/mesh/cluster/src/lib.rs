@@ -21,6 +21,7 @@ mod core;
 mod handle;
 mod membership;
 pub mod policies;
+mod pushes;
 mod tasks;
 mod transport;
 #[doc(hidden)]
@@ -45,6 +46,7 @@ pub use self::{
         seeds::{GOSSIP_PORT, JoinError},
         unmet::Unmet,
     },
+    pushes::pushed_channels,
     transport::{
         bulk::{BulkStream, RecvHalf, SendHalf},
         fan_out, framed,

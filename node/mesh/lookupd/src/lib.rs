@@ -14,7 +14,7 @@ mod registry;
 use std::sync::Arc;
 
 use bruit_broker::{Beginnings, Broker, Policies, Topic};
-use bruit_cluster::{MeshHandle, unused::takes_dead_letters};
+use bruit_cluster::{MeshHandle, pushed_channels, unused::takes_dead_letters};
 use bruit_config::{Config, NSQ_VERSION, Ports};
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Name, View};
@@ -80,6 +80,10 @@ struct KnownChannels {
 impl Beginnings for KnownChannels {
     fn channels(&self, topic: &TopicName) -> Vec<ChannelName> {
         self.mesh.borrow().lasting_channels(topic.as_str())
+    }
+
+    fn pushed(&self, topic: &TopicName) -> Vec<ChannelName> {
+        pushed_channels(&self.mesh.borrow(), topic)
     }
 
     fn pauses(&self, topic: &TopicName) -> Vec<Option<ChannelName>> {
