@@ -117,6 +117,7 @@ mod limits {
 
 /// Membership, shared names, homes and relays.
 mod mesh {
+    mod backlogs;
     mod barrier;
     mod certificates;
     mod discovery;

@@ -155,7 +155,7 @@ pub enum Excuse {
     /// The message was older than `unclaimed` allows when its topic got a channel.
     #[doc(hidden)]
     Unclaimed,
-    /// An ephemeral channel may have taken it from the topic's backlog.
+    /// It was published while the topic may have had an ephemeral channel, and so was no backlog.
     #[doc(hidden)]
     Broadcast,
     /// Faults have kept it from an ephemeral channel for over a minute.

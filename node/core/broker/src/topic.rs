@@ -49,6 +49,7 @@ pub(crate) mod terms;
 pub(crate) mod times;
 pub(crate) mod unread;
 pub(crate) mod usage;
+pub(crate) mod waiting;
 
 pub use figures::TopicStats;
 
@@ -82,6 +83,7 @@ struct Core {
     channels: BTreeMap<ChannelName, Arc<Channel>>,
     paused: bool,
     backlog: backlog::Backlog,
+    waiting: waiting::Waiting,
     /// See [`Topic::take_initial_pauses`].
     initial_pauses: Vec<Option<ChannelName>>,
     /// Whether others are still being asked which channels the topic begins with.
@@ -254,7 +256,7 @@ impl Topic {
     /// # Errors
     /// The topic is being deleted, or has reached its limit of channels.
     pub fn channel_or_create(self: &Arc<Self>, name: &ChannelName) -> Result<Arc<Channel>, Refused> {
-        self.channel_or_create_at(name, u64::MAX, &RangeSet::default())
+        self.channel_or_create_at(name, u64::MAX, &RangeSet::default(), u64::MAX)
     }
 
     fn storage(&self, channel: &ChannelName) -> Storage {
@@ -276,14 +278,17 @@ impl Topic {
     /// Delete a channel with all its messages, and close its consumers' connections. Return `None` if the channel
     /// with this number is gone.
     pub(super) fn delete_channel(&self, name: &str, number: u64) -> Option<Ticket> {
-        let mut core = self.core.lock();
+        self.remove_channel(&mut self.core.lock(), name, number)
+    }
+
+    fn remove_channel(&self, core: &mut Core, name: &str, number: u64) -> Option<Ticket> {
         core.channels.get(name).filter(|channel| channel.number() == number)?;
         let channel = core.channels.remove(name)?;
         core.restored.retain(|restored| restored != channel.name());
         self.note_change(channel.name());
         channel.delete();
         let mark = self.tail.lock().mark();
-        Some(self.change(&mut core, Some(channel.name()), Op::ChannelDeleted { mark }))
+        Some(self.change(core, Some(channel.name()), Op::ChannelDeleted { mark }))
     }
 
     /// Pause or resume fan-out to the channels.
@@ -333,6 +338,7 @@ impl Topic {
     /// Drop the messages with numbers below `end` that no channel sees yet.
     pub(super) fn empty_below(self: &Arc<Self>, end: u64) -> Ticket {
         let mut core = self.core.lock();
+        self.stop_waiting_below(&mut core, end);
         let mut tail = self.tail.lock();
         let hidden = |tail: &Tail| tail.hidden().waiting + tail.hidden().deferred;
         let before = hidden(&tail);
@@ -386,17 +392,19 @@ impl Topic {
     }
 
     fn change(&self, core: &mut Core, channel: Option<&ChannelName>, op: Op) -> Ticket {
-        self.moves.fetch_add(1, Ordering::Relaxed);
         if !channel.map_or(self.is_journalled(), |name| self.storage(name).journalled) {
+            self.moves.fetch_add(1, Ordering::Relaxed);
             return self.shared.commits.barrier();
         }
+        self.shared.commits.change(self.next_change(core, channel.map_or("", ChannelName::as_str), op))
+    }
+
+    fn next_change(&self, core: &mut Core, channel: &str, op: Op) -> Change {
+        self.moves.fetch_add(1, Ordering::Relaxed);
         // Another node may have numbered the earlier changes of a topic that this one has taken over.
         self.shared.commits.pass_change(core.change);
-        let number = self.shared.commits.next_change();
-        core.change = number;
-        let channel = channel.map_or_else(String::new, |name| name.as_str().to_owned());
-        let topic = self.key.to_string();
-        self.shared.commits.change(Change { topic, channel, op, number })
+        core.change = self.shared.commits.next_change();
+        Change::new(self.key.to_string(), channel.to_owned(), op, core.change)
     }
 
     /// Show all committed messages to the channels, if the topic flows.
@@ -461,7 +469,7 @@ impl Topic {
         let channels: Vec<Arc<Channel>> = journalled.cloned().collect();
         channels.iter().for_each(|channel| visit(channel));
         // Follow the lock order: each channel's lock, then the tail's.
-        let channels = Vec::from_iter(channels.iter().map(|channel| channel.snapshot()));
+        let channels = Vec::from_iter(channels.iter().map(|it| it.snapshot()).chain(core.waiting.snapshot()));
         let tail = self.tail.lock();
         debug_assert!(
             channels.iter().flat_map(|channel| &channel.finished).all(|(_, end)| *end <= tail.mark()),
@@ -508,8 +516,9 @@ impl Topic {
     /// Create the channels with which the topic begins. Each gets all messages so far.
     pub fn begin(self: &Arc<Self>, channels: &[ChannelName]) {
         self.wait();
+        let waiting = self.waiting();
         for channel in channels {
-            if let Err(refused) = self.channel_or_create(channel) {
+            if let Err(refused) = self.channel_or_create(channel).map(|it| self.give_waiting(&it, &waiting)) {
                 tracing::warn!("the topic {} begins without the channel {channel}: {refused}", self.name());
             }
         }

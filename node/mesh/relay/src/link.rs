@@ -183,7 +183,7 @@ async fn open(relays: &Relays, feed: &Feed, origin: &Origin) -> io::Result<Optio
     let mut open = open.to_bytes();
     let history = feed.history.as_ref().filter(|_| send.version() >= messages::VERSION);
     if let Some(history) = history {
-        open.extend(messages::end_of_open(&history.lock().consumed(origin.owner)));
+        open.extend(messages::end_of_open(&history.lock().resuming(origin.owner, Instant::now())));
     }
     let patience = relays.mesh.patience(origin.at.id, STEP);
     patience.wait_for(send.write([&(open.len() as u32).to_le_bytes(), &open[..]].concat())).await??;

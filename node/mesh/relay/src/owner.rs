@@ -31,8 +31,8 @@ use super::{
     inbound::GRACE,
     link::STEP,
     resume::{
-        admission::first_wanted,
-        messages::{GOODBYE, parse_end_of_open},
+        admission::{first_heard, first_wanted},
+        messages::{GOODBYE, Resuming, parse_end_of_open},
         reports::Reports,
     },
     room::Kind,
@@ -79,6 +79,8 @@ struct Account {
 struct Resumption {
     first: u64,
     consumed: Consumed,
+    /// See [`first_heard`].
+    since: u64,
 }
 
 /// This end of a link.
@@ -94,7 +96,8 @@ struct Host<'a> {
 /// The link broke, or the peer sent something invalid.
 pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> io::Result<()> {
     let BulkStream { mut send, mut recv, .. } = stream;
-    let (open, consumed) = relays.mesh.patience(from, STEP).wait_for(read_open(&mut recv)).await??;
+    let (open, resuming) = relays.mesh.patience(from, STEP).wait_for(read_open(&mut recv)).await??;
+    let opened_at = Instant::now();
     // The link may bring answers for deliveries that a replica has made, and has yet to tell this node of.
     let until = Instant::now() + HELD_BACK_MAX;
     while relays.broker.holds_back() && Instant::now() < until {
@@ -102,10 +105,11 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> 
     }
     let topic = relays.broker.topic_here(&open.topic);
     let mut resumption = None;
-    if let Some((topic, consumed)) = topic.as_ref().zip(consumed) {
+    if let Some((topic, Resuming { consumed, listening })) = topic.as_ref().zip(resuming) {
+        let since = first_heard(topic, listening.saturating_add(opened_at.elapsed())).await;
         let first = first_wanted(topic, &consumed, &mut send, &mut recv);
         let first = relays.mesh.patience(from, 3 * STEP).wait_for(first).await??;
-        resumption = Some(Resumption { first, consumed });
+        resumption = Some(Resumption { first, consumed, since });
     }
 
     let Some(host) = topic.and_then(|topic| Host::admit(relays, from, &open, topic, resumption)) else {
@@ -140,7 +144,7 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> 
 }
 
 /// Read what the peer wants. It sends nothing more until it has an answer.
-async fn read_open(recv: &mut RecvHalf) -> io::Result<(Open, Option<Consumed>)> {
+async fn read_open(recv: &mut RecvHalf) -> io::Result<(Open, Option<Resuming>)> {
     let mut input = BytesMut::new();
     loop {
         recv.read_more(&mut input).await?;
@@ -149,8 +153,8 @@ async fn read_open(recv: &mut RecvHalf) -> io::Result<(Open, Option<Consumed>)> 
             len if len > OPEN_MAX || body.len() > len => return Err(io::ErrorKind::InvalidData.into()),
             len if body.len() == len => {
                 let open = Open::parse(body).map_err(io::Error::other)?;
-                let consumed = body.get(open.to_bytes().len()..).and_then(parse_end_of_open);
-                return Ok((open, consumed));
+                let resuming = body.get(open.to_bytes().len()..).and_then(parse_end_of_open);
+                return Ok((open, resuming));
             }
             _ => {}
         }
@@ -168,7 +172,7 @@ impl Resumption {
         // What the channel has missed before its first link is not this peer's concern.
         let is_new = self.consumed.first_wanted().is_none();
         let missed = topic.channel(name.as_str()).filter(|_| is_new).map_or(0, |channel| channel.missed());
-        let channel = topic.resume_channel(name, self.first, &self.consumed).ok()?;
+        let channel = topic.resume_channel(name, self.first, &self.consumed, self.since).ok()?;
         Some((channel, Some(Reports::beyond(missed))))
     }
 }

@@ -126,7 +126,7 @@ impl Relays {
         let (me, now) = (self.mesh.node_id(), Instant::now());
         let consumed = history.consumed(me);
         if let Some(first) = consumed.first_wanted() {
-            return topic.resume_channel(name, first, &consumed);
+            return topic.resume_channel(name, first, &consumed, u64::MAX);
         }
 
         // The worker comes from a node that had no link to this one. Finding a time takes reads.

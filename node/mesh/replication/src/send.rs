@@ -331,9 +331,8 @@ impl Sender {
                 pieces.add(broker.describe_deleted(key.as_str(), "", self.stamp));
                 continue;
             };
-            for channel in theirs.channels.keys().filter(|channel| topic.channel(channel.as_str()).is_none())
-            {
-                pieces.add(broker.describe_deleted(key.as_str(), channel.as_str(), self.stamp));
+            for channel in theirs.surplus_channels(&topic) {
+                pieces.add(broker.describe_deleted(key.as_str(), channel, self.stamp));
             }
         }
         // Reserve the numbers first, so that later changes get higher ones.

@@ -107,6 +107,11 @@ impl Channel {
         self.note_beginning();
     }
 
+    /// Say that it has had only some of the messages before `first`.
+    pub(crate) fn begin_behind(&self, first: u64) {
+        self.began.fetch_max(first, Ordering::Relaxed);
+    }
+
     pub(crate) fn note_beginning(&self) {
         self.has_beginning.store(true, Ordering::Relaxed);
     }

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bruit_delivery::{Signal, pending::Pending, tail::Committed};
-use bruit_journal::{Durability, Op, Run, Span, admission::Refused};
+use bruit_journal::{Durability, Op, Run, Span, admission::Refused, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicKey};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
@@ -98,6 +98,15 @@ pub(crate) struct Change {
     pub(crate) channel: String,
     pub(crate) op: Op,
     pub(crate) number: u64,
+    /// What the channel finishes just before the change, and what it holds from then on.
+    pub(crate) finished: RangeSet,
+    pub(crate) held: RangeSet,
+}
+
+impl Change {
+    pub(crate) fn new(topic: String, channel: String, op: Op, number: u64) -> Self {
+        Self { topic, channel, op, number, finished: RangeSet::default(), held: RangeSet::default() }
+    }
 }
 
 /// Messages that the cleaner copies forward, or that another node had.

@@ -18,7 +18,11 @@ use bruit_journal::{
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 
 use super::inventory;
-use crate::{log::chunk::Chunk, registry::Broker, topic::Topic};
+use crate::{
+    log::chunk::Chunk,
+    registry::Broker,
+    topic::{Topic, waiting::HOLDER},
+};
 
 /// What another node knows of a topic that it is a replica of.
 #[derive(Debug, Default)]
@@ -30,6 +34,8 @@ pub struct Description {
     /// See [`Description::note_deleted`].
     pub(super) deleted_here: RangeSet,
     pub(super) is_paused: bool,
+    /// Whether it has the [`HOLDER`], which is not among its channels.
+    has_holder: bool,
     /// The messages that it has.
     pub present: RangeSet,
     /// The number behind the highest one that it has heard of.
@@ -81,12 +87,20 @@ impl Description {
                 }
                 _ => {}
             }
-            if let Ok(name) = ChannelName::new(record.channel()) {
+            if record.channel() == HOLDER {
+                topic.has_holder = true;
+            } else if let Ok(name) = ChannelName::new(record.channel()) {
                 let holds_dead = is_dead_letter_channel(&name);
                 topic.channels.entry(name).or_default().add(&record, holds_dead);
             }
         }
         topics
+    }
+
+    /// The channels that it has to delete, because this node's `topic` does not have them.
+    pub fn surplus_channels(&self, topic: &Topic) -> Vec<&str> {
+        let gone = self.channels.keys().map(ChannelName::as_str).filter(|it| topic.channel(it).is_none());
+        gone.chain((self.has_holder && topic.waiting().is_empty()).then_some(HOLDER)).collect()
     }
 
     /// Whether it has an unfinished message from the number `first` on.

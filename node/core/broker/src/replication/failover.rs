@@ -166,7 +166,8 @@ impl Broker {
         let policies = self.policies();
         for topic in self.failover_topics() {
             let lasting = self.lasting_channels(topic.name());
-            if !lasting.is_empty() && !topic.channels().iter().any(|channel| channel.follows()) {
+            let is_first = topic.has_unclaimed() || !topic.channels().iter().any(|channel| channel.follows());
+            if !lasting.is_empty() && is_first {
                 topic.begin(&lasting);
             }
             for name in

@@ -263,7 +263,7 @@ impl Broker {
         let Some(state) = self.replica_state(key) else { return };
         let (topic, number, op) =
             (key.as_str().to_owned(), self.next_change_of(key), Op::TopicDeleted { end: state.next });
-        self.commits().change(Change { topic, channel: String::new(), op, number });
+        self.commits().change(Change::new(topic, String::new(), op, number));
     }
 
     /// Messages that some channel has not finished, in all topics that other nodes should keep. Looks at every topic.

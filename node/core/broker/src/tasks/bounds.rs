@@ -52,6 +52,7 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
                 look_at_all(&broker, &mut ahead).await;
                 backlogs::expire(&broker).await;
                 if progress_recorded.elapsed() >= PROGRESS_INTERVAL {
+                    backlogs::hand_over(&broker).await;
                     backlogs::record_progress(&broker);
                     progress_recorded = Instant::now();
                 }

@@ -14,7 +14,7 @@ use std::{
 use bruit_delivery::pending::Pending;
 use bruit_env::{ALIGNMENT, Backoff, LogThrottle, exit::Exiting};
 use bruit_journal::{
-    Durability, NewRecord, Run, Span, Writer,
+    Durability, NewRecord, Redelivery, Run, Span, Writer,
     admission::Refused,
     known_replays,
     record::{Found, Record, Walk},
@@ -307,11 +307,19 @@ impl Committer {
         let served = &mut written.served;
         let shared = Arc::clone(self.broker.shared());
         for change in &written.changes {
-            let Change { topic, channel, op, number } = change;
+            let Change { topic, channel, op, number, finished, held } = change;
             let copied =
                 TopicKey::parse(topic).is_some_and(|key| shared.replicates(&key, &shared.policies()));
+            for spans in Vec::from_iter(finished.spans()).chunks(ENTRIES_MAX) {
+                self.append_record(&NewRecord::Finished { topic, channel, spans }, copied, served).await?;
+            }
             let record = NewRecord::Control { topic, channel, op: *op, number: *number };
             self.append_record(&record, copied, served).await?;
+            let held = Vec::from_iter(held.spans().map(|span| Redelivery { span, due: 0 }));
+            for redeliveries in held.chunks(ENTRIES_MAX) {
+                let record = NewRecord::Redelivered { topic, channel, redeliveries };
+                self.append_record(&record, copied, served).await?;
+            }
             (written.writes, written.syncs) = (true, true);
         }
         // Messages of a topic that was deleted meanwhile are dropped.

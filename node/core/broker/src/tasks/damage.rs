@@ -131,6 +131,7 @@ fn numbers_of(run: &Run) -> RangeSet {
 fn owed(topic: &Topic, run: &Run) -> Owed {
     let numbers = numbers_of(run);
     let mut unfinished: RangeSet = numbers.within(topic.with_tail(|tail| tail.mark()), u64::MAX).collect();
+    unfinished.extend(topic.waiting().intersection(&numbers).iter());
     let mut finished = BTreeMap::new();
     for channel in topic.channels() {
         let done = channel.finished_among(&numbers);

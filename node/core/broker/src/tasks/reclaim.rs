@@ -352,12 +352,8 @@ async fn drop_segment(broker: &Arc<Broker>, number: u64, space: Space) -> bool {
     let shared = broker.shared();
     // From here on no checkpoint lists the segment. If the node dies now, the next start removes the file.
     let Some(retired) = shared.store.retire(number) else { return false };
-    let change = Change {
-        topic: String::new(),
-        channel: String::new(),
-        op: Op::SegmentDropped { segment: number },
-        number: shared.commits.next_change(),
-    };
+    let op = Op::SegmentDropped { segment: number };
+    let change = Change::new(String::new(), String::new(), op, shared.commits.next_change());
     let ticket = shared.commits.change(change);
     if broker.settled(ticket).await.is_err() {
         shared.store.restore(retired);

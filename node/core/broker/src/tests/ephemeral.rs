@@ -139,3 +139,51 @@ async fn idle_topics_without_a_channel_go_only_when_room_is_short_and_the_oldest
         node.consumer(&topics[gone], "late").consume(1).await;
     }
 }
+
+#[tokio::test]
+async fn a_backlog_that_a_listener_has_passed_is_needed_and_goes_to_all_first_channels() {
+    let node = Fixture::start(ten()).await;
+    let topic = node.topic("t");
+    node.publish(&topic, &["waits"; 15]).await;
+    node.try_publish(&topic, &["scheduled"], HOUR).await.unwrap();
+    let listener = node.consumer(&topic, "c#ephemeral");
+    listener.consume(10).await;
+    node.publish(&topic, &["news"; 5]).await;
+    listener.consume(5).await;
+    assert_eq!((topic.stats().depth, topic.backlog().count()), (16, 16));
+    assert_eq!(topic.snapshot().unwrap().channels[0].held.len(), 1);
+
+    let node = node.killed().await;
+    let topic = node.topic("t");
+    drop(node.consumer(&topic, "c#ephemeral"));
+    // The crash has come before the record that the news are done with.
+    let depth = topic.stats().depth;
+    topic.begin(&["a", "b"].map(|name| ChannelName::new(name).unwrap()));
+    for name in ["a", "b"] {
+        let consumer = node.consumer(&topic, name);
+        assert_eq!(consumer.channel.unfinished(), depth);
+        assert_eq!(consumer.consume(15).await, ["waits"; 15]);
+    }
+    assert_eq!((topic.stats().depth, node.consumer(&topic, "later").channel.unfinished()), (0, 0));
+}
+
+#[tokio::test]
+async fn a_backlog_that_a_listener_has_passed_outlasts_the_cleaner_and_checkpoints() {
+    let (node, disk) = Fixture::simulated(64 << 10, None).await;
+    let topic = node.topic("t");
+    node.publish(&topic, &["waits"; 3]).await;
+    let listener = node.consumer(&topic, "c#ephemeral");
+    listener.consume(3).await;
+    let news = "x".repeat(10_000);
+    while node.broker.replay_from() < 5 {
+        node.publish(&topic, &[&news]).await;
+        listener.consume(1).await;
+    }
+    node.broker.leave(&topic, &listener.channel, &listener.client);
+    node.broker.settled(node.broker.barrier()).await.unwrap();
+
+    let node = node.after_power_cut(&disk).await;
+    let first = node.consumer(&node.topic("t"), "c");
+    assert_eq!(first.channel.unfinished(), 3);
+    assert_eq!(first.consume(3).await, ["waits"; 3]);
+}

@@ -1,14 +1,15 @@
 //! Bounds what a topic without durable channels keeps, here and on its replicas.
 //!
-//! All above the fan-out mark waits for a first channel. The policy `unclaimed` moves the mark past old messages, which are then
-//! like finished ones: `keep` retains them, and so does the node for [channels that it has not heard of](crate::unheard).
+//! All above the fan-out mark waits for a first channel, and so do [some below it](super::waiting). The policy `unclaimed` ends
+//! that for old messages, which are then like finished ones:
+//! `keep` retains them, and so does the node for [channels that it has not heard of](crate::unheard).
 //!
 //! Ephemeral channels move the mark too, but the journal has nothing of them. So their progress is recorded as that of the mark.
-//! Otherwise replicas would keep every message for a first channel.
+//! Otherwise every message would wait for a first channel on the replicas, and after a restart.
 
 use std::ops::Range;
 
-use bruit_journal::Op;
+use bruit_journal::{Op, ranges::RangeSet};
 use bruit_policy::{bounds::Then, standing::Ruling};
 
 use super::{Core, Topic};
@@ -31,9 +32,9 @@ pub(crate) struct Overdue {
 }
 
 impl Core {
-    /// Whether messages wait only because there is no channel. A pause keeps them on purpose.
+    /// Whether messages wait only because there is no lasting channel. A pause keeps them on purpose.
     fn only_lacks_channel(&self) -> bool {
-        !(self.deleted || self.paused || self.waits || self.channels.values().any(|it| it.follows()))
+        !(self.deleted || self.paused || self.waits || self.has_lasting_channel())
     }
 }
 
@@ -57,7 +58,7 @@ impl Topic {
             return None;
         }
         let lowest = self.shared.lowest_within(self.key(), age);
-        let mark = self.unseen_from();
+        let mark = self.waiting_from();
         // A topic in memory has no runs, and limits of its own.
         let front = self.with_tail(|tail| tail.run_from(mark)).filter(|run| run.due < lowest.due)?;
 
@@ -69,9 +70,17 @@ impl Topic {
         }
 
         let end = self.came_before(first, lowest.stamp).await;
-        let scheduled = self.with_tail(|tail| tail.due_from(lowest.due, first..end).next());
+        let waiting = self.unclaimed_among(first..end);
+        let scheduled =
+            self.with_tail(|tail| waiting.ranges().find_map(|it| tail.due_from(lowest.due, it).next()));
         let end = scheduled.map_or(end, |numbers| numbers.start);
         (first < end).then_some(Overdue { numbers: mark..end, below_stamp: lowest.stamp })
+    }
+
+    /// Those of `numbers` that no lasting channel has got.
+    pub(crate) fn unclaimed_among(&self, numbers: Range<u64>) -> RangeSet {
+        let all = RangeSet::from_iter([(self.unseen_from(), u64::MAX)]).union(self.waiting());
+        all.within(numbers.start, numbers.end).collect()
     }
 
     /// Have these messages wait no longer, unless the topic, the policy or the clock has changed since they were judged.
@@ -79,10 +88,12 @@ impl Topic {
         let limit = self.backlog_age_limit().map(|age| self.shared.lowest_within(self.key(), age).stamp);
         let still_holds = limit.is_some_and(|limit| overdue.below_stamp <= limit + ROUNDING);
         let mut core = self.core.lock();
-        if !still_holds || !core.only_lacks_channel() || self.unseen_from() != overdue.numbers.start {
+        let front = self.unseen_from().min(core.waiting.first().unwrap_or(u64::MAX));
+        if !still_holds || !core.only_lacks_channel() || front != overdue.numbers.start {
             return;
         }
 
+        core.backlog.expired += self.stop_waiting_below(&mut core, overdue.numbers.end);
         let count = self.with_tail(|tail| tail.advance_to(overdue.numbers.end));
         if count > 0 {
             core.backlog.expired += count;
@@ -93,7 +104,8 @@ impl Topic {
     /// Say once that the backlog will outgrow its limit of `age` ms, if it begins with a message for much later.
     pub(crate) fn warn_of_scheduled_front(&self, age: u64) {
         let mut core = self.core.lock();
-        let due = self.with_tail(|tail| tail.run_from(tail.mark())).map_or(0, |run| run.due);
+        let front = self.unseen_from().min(core.waiting.first().unwrap_or(u64::MAX));
+        let due = self.with_tail(|tail| tail.run_from(front)).map_or(0, |run| run.due);
         if due > self.shared.clock.wall() + age && core.only_lacks_channel() && !core.backlog.has_warned {
             core.backlog.has_warned = true;
             tracing::warn!(
@@ -104,12 +116,12 @@ impl Topic {
         }
     }
 
-    /// How far ephemeral channels have got, if the topic has no others and its replicas have yet to be told.
+    /// How far ephemeral channels have got, if the topic has no others and the journal has yet to be told.
     pub(crate) fn unrecorded_progress(&self) -> Option<u64> {
         self.progress_beyond_journal(&self.core.lock())
     }
 
-    /// Tell them.
+    /// Tell it.
     pub(crate) fn record_progress(&self) {
         let mut core = self.core.lock();
         if let Some(mark) = self.progress_beyond_journal(&core) {
@@ -119,7 +131,7 @@ impl Topic {
 
     fn progress_beyond_journal(&self, core: &Core) -> Option<u64> {
         let followers = || core.channels.values().filter(|channel| channel.follows());
-        if core.deleted || !self.is_replicated() || followers().any(|it| !it.name().is_ephemeral()) {
+        if core.deleted || !self.is_journalled() || followers().any(|it| !it.name().is_ephemeral()) {
             return None;
         }
         let recorded = core.backlog.recorded.max(core.hidden_at_start.start);

@@ -9,7 +9,7 @@ use bruit_delivery::{dead_letters::dead_letter_channel, queue::Queue};
 use bruit_journal::{LEFT_OUT, Op, Run, Span, admission::Refused, checkpoint::TopicState, ranges::RangeSet};
 use bruit_wire::ChannelName;
 
-use super::Topic;
+use super::{Topic, waiting::HOLDER};
 use crate::channel::{Channel, boundaries::Reentries};
 
 /// How far one owner's log of a topic had got at some moment. The default has seen nothing.
@@ -24,6 +24,8 @@ pub struct Position {
     pub used: RangeSet,
     /// From the first to behind the last dead letter of the channel in question.
     pub dead_letters: (u64, u64),
+    /// See [`Topic::waiting`].
+    pub waiting: RangeSet,
     pub(crate) reentries: BTreeMap<ChannelName, Reentries>,
 }
 
@@ -67,7 +69,8 @@ impl Topic {
             channel.and_then(|name| self.channel(dead_letter_channel(self.name(), name)?.as_str()));
         let dead = dead_channel.map(|channel| channel.cursor_and_held().1).unwrap_or_default();
         let dead_letters = hull(dead.iter());
-        Position { dead_letters, ..self.position_at(mark, end, channel, Channel::reentries) }
+        let waiting = self.waiting();
+        Position { dead_letters, waiting, ..self.position_at(mark, end, channel, Channel::reentries) }
     }
 
     /// The position at which the node's previous process left the topic.
@@ -84,7 +87,7 @@ impl Topic {
         read: fn(&Channel) -> Reentries,
     ) -> Position {
         let reentries = self.channels_named(channel).iter().map(|it| (it.name().clone(), read(it))).collect();
-        Position { mark, end, used: used_numbers(&self.stored(end)), dead_letters: (0, 0), reentries }
+        Position { mark, end, used: used_numbers(&self.stored(end)), reentries, ..Position::default() }
     }
 
     /// Whether it has no message on disk, finished or not.
@@ -100,7 +103,7 @@ impl Topic {
     /// The messages that a channel has yet to finish, or that none sees yet. Unlike the [backlog](Self::backlog), this leaves out
     /// scheduled messages that were finished ahead of a channel's cursor.
     pub fn wanted(&self) -> RangeSet {
-        let mut wanted = RangeSet::from_iter([(self.unseen_from(), u64::MAX)]);
+        let mut wanted = RangeSet::from_iter([(self.unseen_from(), u64::MAX)]).union(self.waiting());
         for channel in self.channels() {
             wanted.extend(channel.holding().ranges(None, u64::MAX).iter());
         }
@@ -126,17 +129,18 @@ impl Topic {
 
     /// Drop the oldest messages that no channel sees yet, as far as they are among `numbers`. Return how many that were.
     pub fn cut_hidden(self: &Arc<Self>, numbers: &RangeSet) -> u64 {
+        let waiting = self.stop_waiting(&mut self.core.lock(), numbers);
         let mark = self.unseen_from();
         let mut later = self.stored(u64::MAX).difference(numbers).within(mark, u64::MAX);
         let limit = later.next().map_or(u64::MAX, |(first, _)| first);
-        let Some((_, end)) = numbers.within(mark, limit.min(self.end())).last() else { return 0 };
+        let Some((_, end)) = numbers.within(mark, limit.min(self.end())).last() else { return waiting };
 
         let count = match self.is_journalled() {
             true => self.stored(end).within(mark, end).map(|(first, end)| end - first).sum(),
             false => self.stats().depth,
         };
         self.empty_below(if self.is_journalled() { end } else { u64::MAX });
-        count
+        waiting + count
     }
 
     /// Remove those of `numbers` from the history that every channel has finished. No publish repeats any of them from now on.
@@ -170,7 +174,8 @@ impl Topic {
         removed: &RangeSet,
     ) -> Result<Arc<Channel>, Refused> {
         let is_new = self.channel(name.as_str()).is_none();
-        let channel = self.channel_or_create_at(name, first, &self.cancelled().union(removed.clone()))?;
+        let unwanted = self.cancelled().union(removed.clone());
+        let channel = self.channel_or_create_at(name, first, &unwanted, u64::MAX)?;
         if is_new && self.with_tail(|tail| tail.run_from(first).is_some()) {
             // A replica may have these messages, and begin the same channel behind them. It would call them finished.
             self.note_redeliveries(&channel);
@@ -302,12 +307,14 @@ impl Topic {
         self.core.lock().renewals
     }
 
-    /// Find a channel, or create it with the messages from `first` on that were not `removed`.
+    /// Find a channel, or create it with the messages from `first` on that were not `removed`. An ephemeral one leaves those
+    /// before `since` [waiting](super::waiting), and the first lasting one gets them.
     pub(super) fn channel_or_create_at(
         self: &Arc<Self>,
         name: &ChannelName,
         first: u64,
         removed: &RangeSet,
+        since: u64,
     ) -> Result<Arc<Channel>, Refused> {
         let mut core = self.core.lock();
         if let Some(channel) = core.channels.get(name) {
@@ -320,7 +327,17 @@ impl Topic {
             return Err(Refused::TooMany("channels"));
         }
 
-        let (start, queue) = self.queue_from(name, first);
+        if name.as_str() == HOLDER {
+            return Err(Refused::Failed("this channel name is reserved: choose another".into()));
+        }
+
+        if name.is_ephemeral() {
+            self.keep_from_listener(&mut core, since);
+        }
+        let is_lasting = self.storage(name).follows && !name.is_ephemeral();
+        let waiting = core.waiting.first().filter(|_| is_lasting && !core.has_lasting_channel());
+        let own_start = first.max(1).min(self.unseen_from());
+        let (start, queue) = self.queue_from(name, waiting.map_or(first, |it| it.min(first)));
         tracing::debug!("channel {name} of {} begins at {start}", self.key);
         let channel = self.make_channel(name.clone(), queue);
         let earlier: RangeSet = self.with_tail(|tail| tail.damaged.within(0, start).collect());
@@ -332,12 +349,21 @@ impl Topic {
 
         // No consumer finds the channel before the lock is released.
         channel.finish_ranges(removed);
+        if waiting.is_some() {
+            // What lies between was published for listeners.
+            channel.finish_ranges(&core.waiting.numbers.missing(start.min(own_start), own_start).collect());
+            self.note_taken(&mut core, &channel);
+        }
         if let Some(finished) = core.finished_elsewhere.remove(name) {
             channel.finish_ranges(&finished);
-        } else if self.key.is_replica() && channel.follows() {
+        } else if (self.key.is_replica() || waiting.is_some()) && channel.follows() {
             // An owner that begins the channel at the same message then believes what is finished here.
             let end = self.tail.lock().end();
             channel.note_backlog(end);
+        }
+        if waiting.is_some() {
+            // It may yet turn out to be owed some of those.
+            channel.begin_behind(own_start);
         }
         channel.start();
         drop(core);
@@ -345,7 +371,7 @@ impl Topic {
         self.note_change(name);
         // An ephemeral channel that resumes has had its history.
         if !(name.is_ephemeral() && removed.contains(0)) {
-            self.begin_in_the_past(&channel, start);
+            self.begin_in_the_past(&channel, if waiting.is_some() { own_start } else { start });
         }
         Ok(channel)
     }

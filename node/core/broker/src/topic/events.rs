@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use bruit_journal::{Op, admission::Refused};
+use bruit_journal::{Op, admission::Refused, ranges::RangeSet};
 use bruit_policy::EVENTS;
 
 use super::{Topic, stager::Stager};
@@ -52,13 +52,23 @@ impl Topic {
 
     /// The same for those with numbers below `end`.
     pub fn make_history_below(&self, end: u64) {
+        self.make_history_of(&RangeSet::from_iter([(0, end)]));
+    }
+
+    /// The same for some `numbers`. The messages before and between them go on waiting.
+    pub fn make_history_of(&self, numbers: &RangeSet) {
         let mut core = self.core.lock();
-        if core.deleted
-            || self.with_tail(|tail| tail.mark() >= tail.end().min(end))
-            || core.channels.values().any(|channel| channel.follows())
-        {
+        if core.deleted || core.channels.values().any(|channel| channel.follows()) {
             return;
         }
+        self.stop_waiting(&mut core, numbers);
+        let end = numbers.iter().last().map_or(0, |(_, end)| end);
+        if self.with_tail(|tail| tail.mark() >= tail.end().min(end)) {
+            return;
+        }
+        let passed = RangeSet::from_iter(self.with_tail(|tail| tail.existing(tail.mark()..end)));
+        self.keep_waiting(&mut core, &passed.difference(numbers));
+
         let mark = self.with_tail(|tail| {
             tail.advance();
             if end < tail.mark() {

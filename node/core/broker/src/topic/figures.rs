@@ -9,7 +9,7 @@ use super::Topic;
 /// A topic's figures (protocol.md, "Stats").
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TopicStats {
-    /// Messages that no channel sees yet, because the topic is paused or has no channel.
+    /// Messages that wait in the topic, because it is paused or has had no channel for them.
     pub depth: u64,
     /// Those of `depth` that nsqd would have on disk.
     pub backend_depth: u64,
@@ -52,7 +52,7 @@ impl Topic {
         let core = self.core.lock();
         let tail = self.tail.lock();
         let Hidden { waiting, deferred } = tail.hidden();
-        let depth = waiting + deferred;
+        let depth = waiting + deferred + core.waiting.numbers.count_within(0, tail.mark());
         TopicStats {
             depth,
             backend_depth: self.shared.limits.backend_depth(depth, self.name().is_ephemeral()),

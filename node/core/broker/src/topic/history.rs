@@ -135,6 +135,12 @@ impl Topic {
             cancelled.extend(held.iter());
             channel.skip(held, dry);
         }
+        let waiting = self.waiting().intersection(&scheduled);
+        let waiting = RangeSet::from_iter(waiting.within(0, self.unseen_from()));
+        if !dry {
+            self.stop_waiting(&mut self.core.lock(), &waiting);
+        }
+        cancelled.extend(waiting.iter());
         Ok((Picked { messages: cancelled.count(), next_ms, unreached, ..Picked::default() }, cancelled))
     }
 

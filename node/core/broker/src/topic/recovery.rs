@@ -12,7 +12,10 @@ use bruit_journal::{
 };
 use bruit_wire::{ChannelName, TopicKey};
 
-use super::{Topic, boundaries};
+use super::{
+    Topic, boundaries,
+    waiting::{HOLDER, Waiting},
+};
 use crate::{channel::boundaries::Reentries, shared::Shared};
 
 impl Topic {
@@ -46,6 +49,10 @@ impl Topic {
         let end = topic.tail.lock().runs().last().map_or(0, |run| run.span.end());
         core.hidden_at_start = boundaries::mark_of(&state).min(end)..end;
         for channel in &state.channels {
+            if channel.name == HOLDER {
+                core.waiting = Waiting::recovered(channel);
+                continue;
+            }
             let Ok(name) = ChannelName::new(&channel.name) else { continue };
             let is_dead_letters = !topic.storage(&name).follows;
             let schedule = Schedule::of(

@@ -18,7 +18,7 @@ use bruit_journal::{
 use bruit_wire::ChannelName;
 
 use super::Topic;
-use crate::{channel::Channel, log::retention::Retention};
+use crate::channel::Channel;
 
 /// A higher number from another node is not believed: ids have 48 bits, and the topic needs room to go on.
 const NEXT_MAX: u64 = (1 << 47) + (1 << 46);
@@ -180,10 +180,7 @@ impl Topic {
 
     /// The messages that a replica has to have, because a lasting channel has not finished them or none has seen them.
     pub fn backlog(&self) -> RangeSet {
-        let (redeliveries, mark) = self.with_tail(|tail| (tail.redeliveries, tail.mark()));
-        let lasting = self.channels().into_iter().filter(|channel| !channel.name().is_ephemeral());
-        let channels = lasting.map(|channel| channel.cursor_and_held()).collect();
-        let mut unfinished = Retention { redeliveries, mark, channels, kept: None }.backlog();
+        let mut unfinished = self.retention_by(|channel| !channel.name().is_ephemeral()).backlog();
         let lowest = unfinished.iter().next().map_or(0, |(first, _)| first);
         for (first, end) in self.with_tail(|tail| tail.gaps(lowest..u64::MAX)).iter() {
             unfinished.remove(first, end);
@@ -208,13 +205,22 @@ impl Topic {
     /// Take back messages that the journal had lost. Each channel gets those that it has not finished elsewhere.
     pub(crate) fn restore(&self, run: Run, finished: &BTreeMap<ChannelName, RangeSet>) {
         // Reclaim asks the channels, one by one, what they need: it has to wait until each has been told.
-        let core = self.core.lock();
+        let mut core = self.core.lock();
         // Another replica may just have sent some of them, in records with other bounds.
         let wanted = self.tail.lock().wanted_back(run.span);
         for span in wanted.spans() {
             let run = Run { span, own: run.bytes_of(span.count.into()), ..run };
             let was_damaged = self.tail.lock().is_damaged(span);
-            if self.tail.lock().restore(run) == Returned::Shown {
+            let was_unknown = !was_damaged && self.tail.lock().lost.contains(span.first);
+            let returned = self.tail.lock().restore(run);
+            if returned == Returned::Shown {
+                // Nobody knows whether a listener was there when these were published.
+                if was_unknown
+                    && !core.has_lasting_channel()
+                    && finished.keys().all(ChannelName::is_ephemeral)
+                {
+                    self.keep_waiting(&mut core, &RangeSet::from_iter([(span.first, span.end())]));
+                }
                 for channel in core.channels.values() {
                     channel.restore(&run, finished.get(channel.name()), was_damaged);
                 }

@@ -46,7 +46,8 @@ struct Owed {
 }
 
 impl Topic {
-    /// Find or create an ephemeral channel, and have it get the messages from `first` on that are not `consumed`.
+    /// Find or create an ephemeral channel, and have it get the messages from `first` on that are not `consumed`. The mesh has
+    /// had the channel `since` some message, so the later ones wait for no lasting channel.
     ///
     /// # Errors
     /// The topic is being deleted, or has reached its limit of channels.
@@ -56,18 +57,20 @@ impl Topic {
         name: &ChannelName,
         first: u64,
         consumed: &Consumed,
+        since: u64,
     ) -> Result<Arc<Channel>, Refused> {
         debug_assert!(name.is_ephemeral(), "the journal says where others begin");
         if let Some(grace) = &mut self.core.lock().grace {
             grace.awaited.remove(name);
         }
+        self.note_listener_since(since);
         if let Some(channel) = self.channel(name.as_str()) {
             self.extend_resumed(&channel, first, consumed);
             return Ok(channel);
         }
 
         let owed = self.owed(first, self.end(), consumed);
-        let channel = self.channel_or_create_at(name, owed.start, &owed.unwanted)?;
+        let channel = self.channel_or_create_at(name, owed.start, &owed.unwanted, since)?;
         // Another thread may have created it first.
         self.give_owed(&channel, &owed);
         Ok(channel)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Topic;
-use crate::log::retention::Retention;
+use crate::{channel::Channel, log::retention::Retention};
 
 /// Why messages are on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,10 +32,17 @@ pub struct Usage {
 impl Topic {
     /// Which messages the topic's channels still need.
     pub(crate) fn retention(&self) -> Retention {
+        self.retention_by(|_| true)
+    }
+
+    /// The same for some of the channels. What waits for a first one is always needed.
+    pub(super) fn retention_by(&self, counts: impl Fn(&Channel) -> bool) -> Retention {
         // Read the mark first: it only grows, and messages above it are needed anyway.
         let (redeliveries, mark) = self.with_tail(|tail| (tail.redeliveries, tail.mark()));
-        let channels = self.channels().iter().map(|channel| channel.cursor_and_held()).collect();
-        Retention { redeliveries, mark, channels, kept: None }
+        // A first channel has the waiting messages before they cease to wait.
+        let waiting = (u64::MAX, self.waiting());
+        let channels = self.channels().into_iter().filter(|it| counts(it)).map(|it| it.cursor_and_held());
+        Retention { redeliveries, mark, channels: channels.chain([waiting]).collect(), kept: None }
     }
 
     /// Whether the topic is paused, or has delayed messages that no channel has got.
@@ -51,7 +58,8 @@ impl Topic {
         };
         let all = self.retention();
         let mark = all.mark;
-        let waiting = Retention { redeliveries: 0, mark, channels: Vec::new(), kept: None };
+        let waiting =
+            Retention { redeliveries: 0, mark, channels: vec![(u64::MAX, self.waiting())], kept: None };
         let (total, first) = self.with_tail(|tail| {
             (
                 tail.runs().map(|run| u64::from(run.own)).sum::<u64>(),
@@ -72,7 +80,7 @@ impl Topic {
         usage.push(Usage {
             why: Why::Waiting,
             bytes: bytes(&waiting),
-            since_ms: self.published_ms(mark).await,
+            since_ms: self.published_ms(self.waiting_from()).await,
         });
         let since_ms = match first {
             Some(first) => self.published_ms(first).await,

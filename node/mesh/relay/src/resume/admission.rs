@@ -46,6 +46,12 @@ pub(crate) async fn first_wanted(
     Ok(first)
 }
 
+/// The first message that is known to have come while the caller was `listening`. Earlier ones may be the topic's backlog.
+pub(crate) async fn first_heard(topic: &Topic, listening: Duration) -> u64 {
+    let end = topic.end();
+    if topic.has_unclaimed() { topic.first_younger_than(listening).await } else { end }
+}
+
 async fn ask_age(send: &mut SendHalf, recv: &mut RecvHalf) -> io::Result<Duration> {
     send.write(WHAT_AGE.to_vec()).await?;
     let mut input = BytesMut::new();

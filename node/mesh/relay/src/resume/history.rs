@@ -8,7 +8,10 @@ use bruit_broker::Consumed;
 use bruit_gossip::NodeId;
 use tokio::time::Instant;
 
-use super::{bookmark::Bookmark, messages::Report};
+use super::{
+    bookmark::Bookmark,
+    messages::{Report, Resuming},
+};
 
 /// Most ranges of one owner.
 const RANGES_MAX: usize = 4_096;
@@ -67,6 +70,11 @@ impl History {
             Some(until) => now - until,
             None => self.earlier + (now - self.began),
         }
+    }
+
+    /// What a link tells an owner. The time before a bookmark does not count: the mesh may have had no channel then.
+    pub(crate) fn resuming(&self, owner: NodeId, now: Instant) -> Resuming {
+        Resuming { consumed: self.consumed(owner), listening: now - self.began }
     }
 
     pub(crate) fn consumed(&self, owner: NodeId) -> Consumed {

@@ -1,7 +1,7 @@
 //! What a link carries so that a channel can resume. Pure.
 //!
 //! ```text
-//! open      ... | ranges                               what the channel has consumed
+//! open      ... | ranges | microseconds                what the channel has consumed, and since when its node has it
 //! asks      132 8 u16 | microseconds u64               the age of the subscription
 //!           133 0 u16                                  the last consumer has gone
 //! tells     133 0 u16                                  asks for that age, before "opened"
@@ -74,13 +74,23 @@ impl Report {
     }
 }
 
-pub(crate) fn end_of_open(consumed: &Consumed) -> Vec<u8> {
-    encode(&Ranges::of(consumed, RANGES_MAX))
+/// What a caller says of the channel that it resumes.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Resuming {
+    pub(crate) consumed: Consumed,
+    /// For how long its node has had the channel without a break. Releases up to 0.7.0 do not say.
+    pub(crate) listening: Duration,
+}
+
+pub(crate) fn end_of_open(Resuming { consumed, listening }: &Resuming) -> Vec<u8> {
+    encode(&(Ranges::of(consumed, RANGES_MAX), u64::try_from(listening.as_micros()).unwrap_or(u64::MAX)))
 }
 
 /// `None` if the caller does not resume.
-pub(crate) fn parse_end_of_open(bytes: &[u8]) -> Option<Consumed> {
-    postcard::from_bytes(bytes).ok().as_ref().map(Ranges::consumed)
+pub(crate) fn parse_end_of_open(bytes: &[u8]) -> Option<Resuming> {
+    let (ranges, rest): (Ranges, _) = postcard::take_from_bytes(bytes).ok()?;
+    let listening = Duration::from_micros(postcard::from_bytes(rest).unwrap_or(0));
+    Some(Resuming { consumed: ranges.consumed(), listening })
 }
 
 pub(crate) fn age(age: Duration) -> Vec<u8> {
@@ -119,11 +129,13 @@ mod tests {
     #[test]
     fn any_position_fits_an_open_and_none_is_not_an_empty_one() {
         let scattered = Consumed((0..255_u64).map(|it| (it << 56, (it << 56) + (1 << 55))).collect());
-        let bytes = end_of_open(&scattered);
+        let bytes = end_of_open(&Resuming { consumed: scattered, listening: Duration::MAX });
         assert!(1_288 + bytes.len() <= OPEN_MAX);
-        assert_eq!(parse_end_of_open(&bytes).unwrap().first_wanted(), Some(1 << 55));
+        assert_eq!(parse_end_of_open(&bytes).unwrap().consumed.first_wanted(), Some(1 << 55));
 
-        assert_eq!(parse_end_of_open(&end_of_open(&Consumed::default())), Some(Consumed::default()));
+        let new = Resuming { listening: Duration::from_secs(3), ..Resuming::default() };
+        assert_eq!(parse_end_of_open(&end_of_open(&new)), Some(new));
+        assert_eq!(parse_end_of_open(&[0]), Some(Resuming::default()), "as 0.7.0 sends it");
         assert_eq!(parse_end_of_open(&[]), None);
     }
 }

@@ -93,7 +93,7 @@ impl Watch {
         next.copied_per_s += if topic.is_replicated() { published } else { 0.0 };
         let depth = topic.stats().depth;
         noted.push((topic.number(), Measure::Waiting, depth as f64));
-        next.find_oldest(old, topic, None, (depth > 0).then(|| topic.unseen_from())).await;
+        next.find_oldest(old, topic, None, (depth > 0).then(|| topic.waiting_from())).await;
         let (mut waiting, mut dead) = (depth, 0);
         for channel in topic.channels() {
             let (number, elsewhere, stats) =

@@ -113,7 +113,7 @@ impl Watch {
             return row;
         }
         let age = |(_, published)| self.age(published);
-        let oldest = (row.depth > 0).then(|| topic.unseen_from());
+        let oldest = (row.depth > 0).then(|| topic.waiting_from());
         row.oldest_ms = rates.published(topic, None, oldest).await.map(age);
         for (row, channel) in row.channels.iter_mut().zip(channels) {
             let oldest = channel.oldest().filter(|_| row.depth + row.in_flight > 0);

@@ -6,7 +6,7 @@
 //! published   ─── must not come ┤ ├─────── owed ──────┼── owed, and judged by `lost` ──►
 //! ```
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use bruit_policy::Policies;
 use bruit_wire::human::span;
@@ -107,7 +107,7 @@ impl First<'_> {
             is_older(0) => Unclaimed,
             is_older(error) => WrongClock,
             is_older(error + self.unheard_ms(publish)) => CreationUnheard,
-            self.last_broadcast() >= Some(publish.sent) => Broadcast,
+            self.has_broadcast(publish.sent..=publish.answered) => Broadcast,
             schedule.has_request(queue, &since, Verb::removes) => Removed,
             terms.may_repeat(attempt, |_| true) => Deduplicated,
             plan.sources(topic_of(queue)).next().is_some() && plan.changes().next().is_some() => BeforeRoute,
@@ -132,7 +132,7 @@ impl First<'_> {
         first_excuse! {
             !schedule.is_whole(&lately) => RecentFault,
             schedule.any(&(0..=created), |it| it.kind == Kind::Clock) => WrongClock,
-            self.last_broadcast() >= Some(*lately.start()) => Broadcast,
+            self.has_broadcast(lately.clone()) => Broadcast,
             ledger.attempts.get(topic).is_some_and(|it| it.of(body).nth(1).is_some()) => OtherAttempt,
             plan.policy(queue, "start").is_some() || schedule.has_request(queue, &(0..=u64::MAX), |it| it == Verb::Replay) => Replayed,
             schedule.any(&lately, |it| it.pauses(topic)) => ConsumersAway,
@@ -141,8 +141,8 @@ impl First<'_> {
         }
     }
 
-    /// Until when a node may have had an ephemeral channel that came before this one.
-    fn last_broadcast(&self) -> Option<u64> {
+    /// Whether a node may have had an ephemeral channel `during` some time.
+    fn has_broadcast(&self, during: RangeInclusive<u64>) -> bool {
         let schedule = self.schedule;
         let gone = |stay: &Stay| {
             let Some(ended) = stay.ended else { return u64::MAX };
@@ -151,6 +151,8 @@ impl First<'_> {
         };
         let channels =
             schedule.ledger.uses.stays.iter().filter(|(it, _)| topic_of(it) == topic_of(self.queue));
-        channels.flat_map(|(_, stays)| stays).filter(|it| it.asked <= self.created).map(gone).max()
+        channels
+            .flat_map(|(_, stays)| stays)
+            .any(|it| it.asked <= *during.end() && gone(it) >= *during.start())
     }
 }

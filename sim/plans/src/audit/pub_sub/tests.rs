@@ -238,6 +238,14 @@ fn the_first_channel_is_owed_what_is_younger_than_unclaimed() {
 }
 
 #[test]
+fn an_ephemeral_channel_takes_nothing_that_came_before_it() {
+    let mut scene = first_channel("", 41);
+    subscribe(&mut scene, None);
+    scene.ledger.uses.stays.get_mut(OWN).unwrap()[0].asked = 45_000;
+    assert!(fails(&scene, Check::Backlog));
+}
+
+#[test]
 fn the_first_channel_gets_nothing_much_older_unless_the_policy_is_suspended() {
     let is_too_old = |fault: &str, second, change: fn(&mut Scene)| {
         let mut scene = first_channel(fault, second);

@@ -67,8 +67,16 @@ impl Preparation {
     /// Begin the channel at the noted positions. A topic that has come since has only later messages.
     pub(super) fn begin(&self) {
         for topic in self.topics() {
-            let first = self.positions.get(topic.key()).map_or(0, |position| position.mark);
-            beginnings::begin_at(&self.changes.membership, &topic, &self.name, first);
+            let position = self.positions.get(topic.key());
+            beginnings::begin_at(
+                &self.changes.membership,
+                &topic,
+                &self.name,
+                position.map_or(0, |it| it.mark),
+            );
+            if let Some(position) = position {
+                beginnings::give_waiting(&self.changes.core, &topic, &self.name, &position.waiting);
+            }
         }
     }
 

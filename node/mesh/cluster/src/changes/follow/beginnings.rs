@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_broker::{Channel, Refused, Topic, is_dead_letter_channel};
+use bruit_broker::{Channel, RangeSet, Refused, Topic, is_dead_letter_channel};
 use bruit_gossip::{Boundary, BoundaryId, Entry, Name, Verb};
 use bruit_wire::ChannelName;
 
@@ -27,6 +27,8 @@ use crate::{
 struct Clues {
     /// Where the backlog begins, if it waits for its first channel. Nobody can tell which of several late ones that was.
     backlog: Option<u64>,
+    /// The part of the backlog that ephemeral channels have passed, or a deletion has left.
+    waiting: RangeSet,
     /// Where the messages since the last contact with the whole mesh begin, once that has been read from disk.
     last_contact: Option<u64>,
     /// The same for the request of each creation that [needs its age](needs_age).
@@ -46,6 +48,13 @@ pub(crate) fn begin_at(membership: &Membership, log: &Arc<Topic>, name: &Name, f
     if is_in_the_past {
         // Replication has to look at once whether the replicas have these messages.
         core.wake_readers();
+    }
+}
+
+/// Give a new channel what was `waiting` for a first one when it was asked for. Another new one may have come before it here.
+pub(crate) fn give_waiting(core: &Core, log: &Topic, name: &Name, waiting: &RangeSet) {
+    if let Some(channel) = begun(log, name).filter(|_| !waiting.is_empty()) {
+        log.give_waiting(&channel, &waiting.difference(&removed(core, name, core.owner_of(log.key()))));
     }
 }
 
@@ -87,6 +96,7 @@ pub(super) fn catch_up(changes: &Arc<Changes>, log: &Arc<Topic>, names: &[Name])
     let is_all_in_doubt = log.key().is_replica() || log.is_bare();
     let clues = Clues {
         backlog: log.awaits_first_channel().then(|| log.unseen_from()),
+        waiting: log.waiting(),
         last_contact: is_all_in_doubt.then_some(0),
         requests: BTreeMap::new(),
     };
@@ -124,7 +134,8 @@ pub(super) fn catch_up(changes: &Arc<Changes>, log: &Arc<Topic>, names: &[Name])
                 requests.insert(creation.id, first.max(floor));
             }
             let last_contact = Some(last_contact.max(floor));
-            begin(&changes, &log, name, &Clues { backlog: clues.backlog, last_contact, requests });
+            let (backlog, waiting) = (clues.backlog, clues.waiting.clone());
+            begin(&changes, &log, name, &Clues { backlog, waiting, last_contact, requests });
         }
     });
 }
@@ -193,6 +204,7 @@ fn begin(changes: &Arc<Changes>, log: &Arc<Topic>, name: &Name, clues: &Clues) -
         all.into_iter().for_each(|first| {
             begin_at(&changes.membership, log, name, clues.backlog.map_or(first, |it| it.min(first)))
         });
+        give_waiting(core, log, name, &clues.waiting);
     }
 
     // Every node that gets the topic later has "missed" the creation too, and need not say so.

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | a topic | it goes | it stays, as a publish would have made it again |
 //! | dead letters | they go | they stay, as a death would have made their channel again |
-//! | a channel | it goes | it stays if it is made again, which its consumers get a moment for |
+//! | a channel | it goes | it stays if it is made again, which its consumers get a moment for. Otherwise it goes, and a topic's last one leaves its messages for the next |
 //!
 //! A channel that the policy `unused` has deleted while it was in use here is made again at once.
 
@@ -34,6 +34,8 @@ struct Ending {
     since: Option<Duration>,
     /// Whether it is a channel that was in use at this node when the deletion came.
     was_in_use: bool,
+    /// Whether the deletion has left its topic without a lasting channel.
+    was_last: bool,
 }
 
 /// How a deletion has come.
@@ -55,7 +57,7 @@ impl Endings {
         }
         let has_consumer = name.channel.is_some() && channels.iter().any(|it| it.stats().client_count > 0);
         let was_in_use = has_consumer || changes.agenda.lock().in_use.contains(&name);
-        self.queues.insert(name, Ending { number, since: None, was_in_use });
+        self.queues.insert(name, Ending { number, since: None, was_in_use, was_last: false });
     }
 
     pub(super) fn follow(&mut self, changes: &Changes) {
@@ -84,6 +86,7 @@ impl Ending {
         let since = *self.since.get_or_insert_with(|| {
             // A topic that is made from now on must not begin with deleted channels.
             changes.show();
+            self.was_last = is_last(core, name);
             if !keeps_consumers {
                 channels_of(core, name).iter().for_each(|channel| channel.close_consumers());
             }
@@ -98,7 +101,7 @@ impl Ending {
         let arrival = if is_in_time { Arrival::InTime } else { late };
         match channel {
             None => end_topic(changes, &topic, name, arrival),
-            Some(channel) => end_channel(changes, &topic, &channel, name, arrival),
+            Some(channel) => end_channel(changes, &topic, &channel, name, arrival, self.was_last),
         }
     }
 }
@@ -109,6 +112,7 @@ fn end_channel(
     channel: &Channel,
     name: &Name,
     arrival: Arrival,
+    was_last: bool,
 ) -> bool {
     let core = &changes.core;
     let has_messages = channels_of(core, name).iter().any(|channel| channel.unfinished() > 0);
@@ -128,11 +132,37 @@ fn end_channel(
         }));
     } else if has_messages && arrival == Arrival::Lately {
         return false;
+    } else if has_messages && was_last && arrival != Arrival::InTime {
+        for log in core.broker.topics_named(name.topic.as_str()) {
+            log.channels_named(name.channel.as_ref()).iter().for_each(|it| delete_late(core, &log, it));
+        }
+        tracing::info!(
+            "{what} was deleted in the mesh; its later messages wait for the topic's next channel"
+        );
     } else {
         core.broker.delete_channel(topic, channel.name().as_str(), channel.number());
         tracing::info!("{what} was deleted in the mesh");
     }
     true
+}
+
+/// Whether the mesh has no other channel for what is published to the topic of this one.
+fn is_last(core: &Core, name: &Name) -> bool {
+    let lasting = core.view().lasting_channels(name.topic.as_str());
+    lasting.iter().all(|it| is_dead_letter_channel(it) || name.channel.as_ref() == Some(it))
+}
+
+/// In time, the deletion of the last channel would have left later messages in their topic.
+fn delete_late(core: &Core, log: &Topic, channel: &Channel) {
+    log.delete_channel_late(channel, &cuts::removed(core, &name_of(log, channel), core.owner_of(log.key())));
+}
+
+/// Whether the owner of a copy has yet to carry out the last deletion of a channel.
+fn has_missed_deletion(core: &Core, copy: &Topic, name: &Name) -> bool {
+    let mesh = &core.state.lock().mesh;
+    let last = Some(mesh.last_deletion(name));
+    let boundaries = mesh.boundaries(name, core.owner_of(copy.key()));
+    boundaries.iter().any(|it| it.id.deletion() == last && it.missed.is_some() && !it.is_done)
 }
 
 fn end_topic(changes: &Changes, topic: &Arc<Topic>, name: &Name, arrival: Arrival) -> bool {
@@ -183,7 +213,11 @@ pub(super) fn outlives_deletions(changes: &Changes, copy: &Arc<Topic>) -> bool {
         if !is_gone(&name) || (is_dead_letter_channel(channel.name()) && channel.unfinished() > 0) {
             lasting.push(channel.name().clone());
         } else if deleted_ms(&name) > deleted_ms(&topic) {
-            core.broker.delete_channel(copy, channel.name().as_str(), channel.number());
+            if is_last(core, &name) && has_missed_deletion(core, copy, &name) {
+                delete_late(core, copy, &channel);
+            } else {
+                core.broker.delete_channel(copy, channel.name().as_str(), channel.number());
+            }
         }
     }
     // The others went with their topic, and leave their messages to its next first channel.
