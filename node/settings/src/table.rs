@@ -246,7 +246,7 @@ pub(super) static SETTINGS: &[Setting] = &[
     option!("new-id-when-moved", "BOOL", Word, Switch, new_id_when_moved,
         "Take a new id if the data directory was last used at another host name, address or path: for machine images"),
     option!("keep-routed", "BOOL", Word, Switch, keep_routed,
-        "Topics with store=off always keep their latest messages, for routes added at a node that has yet to join"),
+        "Topics with store=off keep their latest messages also at a node without peers, for routes added at a node that has yet to join"),
     applied!("cluster-name", "NAME", cluster_name, One, mesh.cluster_name,
         "Nodes talk only to nodes with the same cluster name"),
     Setting { name: "cluster-secret-file", value_name: "FILE", file_key: None, shape: Shape::One,

@@ -433,3 +433,55 @@ fn a_node_that_stops_leaves_no_letter_half_moved() {
     assert_eq!(moved(&node), Some(20_000));
     assert_eq!(node.channel_stats("t", "c.dead").expect("it exists")["timeout_count"], 0);
 }
+
+#[test]
+#[ignore = "long: tests/run all runs it"]
+fn a_topic_that_only_routes_keeps_its_messages_although_no_member_is_missed() {
+    let mesh = Mesh::start(2);
+    said(&mesh[0], &["policy", "set", "events", "store=off"]);
+    // A node that has just started keeps everything.
+    wait::pause(std::time::Duration::from_secs(20));
+
+    let apart = Node::start();
+    said(&apart, &["channel", "create", "billing", "c"]);
+    route(&apart, &["add", "events", "billing"]);
+    let all = numbers(0..50);
+    mesh[0].client().publish_all("events", &all);
+    said(&apart, &["join", &mesh[0].gossip_address().to_string()]);
+    apart.consumer("billing", "c", 100).collect(&all);
+}
+
+#[test]
+fn a_node_that_is_lost_before_it_hears_of_a_route_is_reported() {
+    let mut mesh = copying(2, &Options::new());
+    said(&mesh[0], &["channel", "create", "events", "c"]);
+    mesh[1].client().publish("events", "x");
+    wait::until("its topic is known", || {
+        mesh[0].producers("events").is_some_and(|it| it.contains(&mesh[1].tcp_address().port()))
+    });
+    let id = mesh[1].id();
+    destroy(&mut mesh[1]);
+    route(&mesh[0], &["add", "events", "billing"]);
+    route(&mesh[0], &["add", "other", "audit"]);
+
+    mesh[0].wait_for_state(&id, "down");
+    said(&mesh[0], &["members", "--forget", &id, "--yes"]);
+    let event = bruit_tests::events::wait_for(&mesh[0], "routes_missed").to_string();
+    assert!(event.contains("events route:billing") && !event.contains("audit"), "{event}");
+}
+
+#[test]
+fn a_backlog_from_before_a_topic_only_routes_stays_and_does_not_grow() {
+    let mesh = Mesh::start(2);
+    mesh[0].client().publish_all("events", &numbers(0..5));
+    said(&mesh[0], &["policy", "set", "events", "store=off"]);
+    mesh[0].client().publish_all("events", &numbers(5..50));
+    wait::until("only the backlog waits", || {
+        mesh[0].topic_stats("events").is_some_and(|it| it["depth"] == 5)
+    });
+
+    let mut consumer = mesh[0].consumer("events", "c", 1);
+    assert_eq!(texts(&consumer.finish_messages(5)), numbers(0..5));
+    mesh[0].client().publish("events", "new");
+    assert_eq!(texts(&consumer.finish_messages(1)), ["new"]);
+}

@@ -89,8 +89,8 @@ impl Draft {
         }
         let (at, node) = (self.meanwhile(), self.asked());
         if only_routes {
-            // By default, such a topic keeps nothing for a node that the mesh does not know.
-            if self.is_new(&node) {
+            // By default, such a topic keeps nothing at a node without peers.
+            if self.is_new(&node) && self.nodes == 2 {
                 self.line("settings.keep_routed = true");
             }
             self.line("policies.in = { store = 'off', 'route:elsewhere' = 'only json:/kind = 9' }");

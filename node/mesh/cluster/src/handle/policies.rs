@@ -76,9 +76,11 @@ impl MeshHandle {
         list.all().iter().any(|it| it.before.is_some() && it.owed_from.is_some())
     }
 
-    /// Whether somebody may have added a route of which this node has not heard.
+    /// Whether somebody may have added a route of which this node has not heard. Any member may have been cut off a moment ago.
     pub fn may_miss_routes(&self) -> bool {
-        self.changes.is_anybody_silent.load(Relaxed) || self.core.broker.is_unsure()
+        self.core.view().members().len() > 1
+            || self.changes.is_anybody_silent.load(Relaxed)
+            || self.core.broker.is_unsure()
     }
 
     /// Whether some publishes may have to be routed again, now or in a moment.

@@ -6,8 +6,8 @@
 //!
 //! Two kinds of publishes would not be in this node's journal:
 //!
-//! - Those to a topic with `store=off`. While routes may be missing, it stores them all the same, marked as [`KEPT`]. A moment
-//!   later they are turned into history, which is retained like the finished messages of any other topic.
+//! - Those to a topic with `store=off`. In a mesh, it stores them all the same, marked as [`KEPT`]: a partition begins before
+//!   anybody notices it. A moment later they are turned into history, which is retained like the finished messages of any other topic.
 //! - Those that a home has stored. A home that was out of touch too makes up for them itself. But a publish can reach it just
 //!   before its routes reach this node, so the latest ones stay in memory.
 
@@ -51,15 +51,13 @@ const PAGE_BYTES: usize = 1 << 20;
 /// How long a publish to a home stays in memory, and what it takes there beyond its messages.
 const RECENT_FOR: Duration = Duration::from_secs(8);
 const RECENT_OVERHEAD: usize = 256;
-/// Kept messages cannot become history behind an older backlog. No more are added to one of about so many bytes.
-const KEPT_BACKLOG_MAX: u64 = 256 << 20;
 
 /// What publishes leave for [`PublishRouter::route_late`].
 #[derive(Default)]
 pub(super) struct LateWork {
     /// Topics with kept messages that are not history yet.
     kept: Mutex<BTreeSet<TopicName>>,
-    /// Whether messages are kept although no member is missing.
+    /// Whether messages are kept although this node has no peers.
     keeps_always: AtomicBool,
     recent: Mutex<Recents>,
     more: Notify,
@@ -113,7 +111,7 @@ impl Recents {
 }
 
 impl PublishRouter {
-    /// Say whether topics with `store=off` keep messages at all times. Nobody misses a node that has never joined.
+    /// Say whether topics with `store=off` keep messages at a node without peers too. Nobody misses a node that has never joined.
     #[doc(hidden)]
     pub fn keep_always(&self, keeps: bool) {
         self.late.keeps_always.store(keeps, Relaxed);
@@ -124,10 +122,7 @@ impl PublishRouter {
         if name.is_ephemeral() || !(self.late.keeps_always.load(Relaxed) || self.mesh.may_miss_routes()) {
             return None;
         }
-        let topic = self.broker.topic_or_create(name).ok()?;
-        let stats = topic.stats();
-        let mean_size = stats.message_bytes / stats.message_count.max(1);
-        (stats.depth.saturating_mul(mean_size) < KEPT_BACKLOG_MAX).then_some(topic)
+        self.broker.topic_or_create(name).ok()
     }
 
     pub(super) fn remember(&self, Plan { source, policies, .. }: Plan, messages: Owned, timestamp: i64) {
@@ -271,7 +266,7 @@ impl PublishRouter {
                 let (count, routed) = self.copy_missed(topic.name(), messages, before).await?;
                 copies += count;
                 // A new node has stored them only because it did not know of `store=off` either.
-                let is_front = topic.published_between(topic.unseen_from(), stored[0].0) == 0;
+                let is_front = topic.published_between(topic.waiting_from(), stored[0].0) == 0;
                 if let Some((last, _)) = stored[..routed].last().filter(|_| is_front && !self.stores(topic)) {
                     topic.make_history_below(last + 1);
                     self.late.note_kept(topic.name());
@@ -344,7 +339,7 @@ impl PublishRouter {
         }
     }
 
-    /// Turn kept messages into history, as far as no other message waits before them.
+    /// Turn kept messages into history. An older backlog goes on waiting for a channel.
     async fn make_kept_history(&self) {
         let names = std::mem::take(&mut *self.late.kept.lock());
         if !names.is_empty() {
@@ -359,12 +354,10 @@ impl PublishRouter {
             {
                 let is_kept =
                     |frame| MessageView::parse_frame(frame).is_some_and(|it| it.headers.get(KEPT).is_some());
-                let Some((last, _)) = page.messages.iter().take_while(|(_, frame)| is_kept(frame)).last()
-                else {
-                    break;
-                };
+                let Some((last, _)) = page.messages.last() else { break };
                 next = last + 1;
-                topic.make_history_below(next);
+                let kept = page.messages.iter().filter(|(_, frame)| is_kept(frame));
+                topic.make_history_of(&kept.map(|(sequence, _)| (*sequence, sequence + 1)).collect());
             }
         }
     }

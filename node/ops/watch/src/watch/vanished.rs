@@ -10,10 +10,14 @@ use std::{
     time::Duration,
 };
 
+use bruit_broker::{is_route, is_source};
 use bruit_cluster::ask::{NORMAL, Who};
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use bruit_replication::Owner;
-use bruit_wire::human::{counted, grouped};
+use bruit_wire::{
+    TopicName,
+    human::{counted, grouped},
+};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -31,6 +35,10 @@ const TURN: Duration = Duration::from_millis(500);
 /// How long a search is repeated while some node does not answer, and at which intervals.
 const PATIENCE: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(5);
+/// For how long a member may have been cut off before anybody noticed, ms.
+const UNNOTICED_MS: u64 = 30_000;
+/// Most routes that one event names.
+const ROUTES_NAMED: usize = 10;
 
 #[derive(Default)]
 pub(super) struct Vanished {
@@ -112,9 +120,34 @@ impl Watch {
                 opened: now,
                 due: now + TURN * turn,
             };
+            if turn == 1 && !case.has_stopped {
+                self.report_missed_routes(view, member, &case, &topics);
+            }
             self.vanished.lock().cases.insert(id, case);
             *self.active.lock() = None;
         }
+    }
+
+    /// Say which routes from its `topics` a member may not have heard of. Only it could have made up for those.
+    fn report_missed_routes(&self, view: &View, member: &Member, case: &Case, topics: &[TopicName]) {
+        let silent_since = if member.state == MemberState::Alive { self.now_ms() } else { member.since_ms };
+        let recent =
+            view.policies().filter(|it| is_route(&it.key) && it.set_ms + UNNOTICED_MS >= silent_since);
+        let missed = recent.filter(|it| topics.iter().any(|topic| is_source(&it.pattern, topic.as_str())));
+        let missed = Vec::from_iter(missed.map(|it| format!("{} {}", it.pattern, it.key)));
+        if missed.is_empty() {
+            return;
+        }
+        let text = format!(
+            "{} {}, and may not have heard of {}: {}{}. What it has accepted since may be missing from the targets",
+            case.host,
+            case.fate,
+            counted(missed.len() as u64, "route"),
+            missed[..missed.len().min(ROUTES_NAMED)].join(", "),
+            if missed.len() > ROUTES_NAMED { " and more" } else { "" }
+        );
+        let event = Event::new("routes_missed", Level::Warning, text);
+        self.events.record(Event { subject: member.peer.id.to_string(), ..event });
     }
 
     /// Close each case when its turn has come.
