@@ -32,6 +32,7 @@ pub(crate) mod older;
 pub(crate) mod out_of_reach;
 pub(crate) mod policies;
 pub(crate) mod policy_changes;
+pub(crate) mod pushes;
 mod requests;
 pub(crate) mod skipped;
 mod subscriptions;

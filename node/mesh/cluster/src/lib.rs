@@ -21,7 +21,6 @@ mod core;
 mod handle;
 mod membership;
 pub mod policies;
-mod pushes;
 mod tasks;
 mod transport;
 #[doc(hidden)]
@@ -32,6 +31,7 @@ pub use self::{
     changes::{
         barrier::commands::{Creation, Removal, Removed},
         late_routes::LateRoutes,
+        pushes::pushed_channels,
     },
     core::{Namesake, report::MeshReport},
     handle::{MeshHandle, limits::MeshLimit},
@@ -46,7 +46,6 @@ pub use self::{
         seeds::{GOSSIP_PORT, JoinError},
         unmet::Unmet,
     },
-    pushes::pushed_channels,
     transport::{
         bulk::{BulkStream, RecvHalf, SendHalf},
         fan_out, framed,

@@ -168,7 +168,7 @@ pub async fn start_at(
 
     let joining = remembered.joining(&config.mesh, core::now(env, began));
     let core = Arc::new(Core::new(env, config, broker, peer, pool, state, began));
-    core.with_mesh(|mesh, now| mesh.announce_pushes(now, crate::pushes::patterns(config)));
+    core.with_mesh(|mesh, now| mesh.announce_pushes(now, crate::changes::pushes::patterns(config)));
     cancellations::restore(&core).await;
 
     let handle = handle_of(Membership::new(core, joining, &remembered, previous_generation, renewal));

@@ -19,7 +19,7 @@ use bruit_journal::{
     ranges::RangeSet,
 };
 
-use super::{Core, Topic, boundaries::hull};
+use super::{Core, Topic};
 use crate::{channel::Channel, log::commits::Change};
 
 /// The channel that stands for the waiting messages on disk, and between nodes.
@@ -131,7 +131,7 @@ impl Topic {
 
     /// Give a channel those of `numbers` that lie before its beginning.
     fn extend_by(&self, channel: &Arc<Channel>, numbers: &RangeSet) {
-        let (first, end) = hull(numbers.iter());
+        let Some(((first, _), (_, end))) = numbers.iter().next().zip(numbers.iter().last()) else { return };
         self.extend_channel(channel, first..end.min(channel.began()), &numbers.missing(first, end).collect());
     }
 
