@@ -159,6 +159,13 @@ impl Table {
         (0..BUCKETS).flat_map(|number| self.bucket(number))
     }
 
+    /// Return the names of those buckets that this table does not share with another.
+    pub(crate) fn unshared<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Name> {
+        let pairs = self.0.iter().zip(&other.0).enumerate();
+        let unshared = pairs.filter(|(_, (own, theirs))| !Arc::ptr_eq(own, theirs));
+        unshared.flat_map(|(number, _)| self.bucket(number)).map(|(_, name, _)| name)
+    }
+
     /// Return the channels of a topic by name.
     pub(crate) fn channels(&self, topic: &str) -> impl Iterator<Item = (Handle, &ChannelName, Mark)> {
         let number = bucket_of(topic);

@@ -5,6 +5,7 @@
 
 mod choice;
 mod holdings;
+mod implied_homes;
 mod pushes;
 
 use std::{

@@ -123,6 +123,7 @@ mod mesh {
     mod discovery;
     mod forgetting;
     mod homes;
+    mod homes_implied;
     mod homes_moving;
     mod ipv6;
     mod keys;

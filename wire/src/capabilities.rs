@@ -70,6 +70,9 @@ pub enum Capability {
     /// As a server, it responds to a replica that stops, and then does not count on it.
     #[doc(hidden)]
     Stops = 31,
+    /// It gives topics with `order` or `dedupe` a home, and votes on homes.
+    #[doc(hidden)]
+    ImpliedHomes = 33,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -112,6 +115,7 @@ impl Capabilities {
         .with(Capability::ImpliedChannels)
         .with(Capability::UnusedChannels)
         .with(Capability::Stops)
+        .with(Capability::ImpliedHomes)
         .with(Capability::Saving);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.

@@ -112,3 +112,19 @@ fn a_team_can_refuse_only_its_own_publishes_and_changes_no_quota() {
         assert!(!sees("pay", target, "shop.*"));
     }
 }
+
+#[test]
+fn a_guest_can_order_its_channel_only_where_that_gives_the_topic_no_new_home() {
+    let (options, _folder) = guarded(Options::new());
+    let node = options.start();
+    let order = "/policies/set?pattern=shop.a/mail&key=order&value=all";
+    for (token, target, expected) in [
+        ("mail", order, 403),
+        ("mail", "/declare?topic=shop.a&channel=mail&order=all", 403),
+        ("shop", "/declare?topic=shop.a&channel=work&order=all", 200),
+        ("mail", order, 200),
+    ] {
+        let reply = ask(node.http(), token, &format!("POST {target}"), "", "");
+        assert_eq!(reply.status, expected, "{token} {target}: {}", reply.text());
+    }
+}

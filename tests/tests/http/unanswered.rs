@@ -23,7 +23,8 @@ fn expect(node: &Node, attempts: u16, is_marked: bool, verb: &str) {
 #[test]
 fn the_mark_follows_a_message_to_any_node_until_an_attempt_is_answered() {
     for policy in ["max-attempts=9", "backoff=1ms", "order=all", "priority=by json:/rank"] {
-        let mesh = Mesh::start_with(2, &Options::new().arg(format!("--policy=t/c: {policy}")));
+        let options = Options::new().arg("--policy=t: home=any").arg(format!("--policy=t/c: {policy}"));
+        let mesh = Mesh::start_with(2, &options);
         let (owner, other) = (&mesh[0], &mesh[1]);
         owner.client().publish("t", r#"{"rank":1}"#);
 

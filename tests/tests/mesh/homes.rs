@@ -212,12 +212,12 @@ fn a_topic_can_give_up_its_home_and_get_one_again() {
     let mesh = homed(Mesh::start(2), &[("t/*", "order=all")]);
     mesh[0].client().publish("t", "old");
     let other = &mesh[1 - home(&mesh, &ids(&mesh), 0, "t")];
-    said(other, &["policy", "unset", "t", "home"]);
+    said(other, &["policy", "set", "t", "home=any"]);
     other.client().publish("t", "old");
     other.wait_for("t", "c", "depth", 1);
     assert_eq!(home_row(other, "t"), Value::Null);
 
-    said(other, &["policy", "set", "t", "home=one"]);
+    said(other, &["policy", "unset", "t", "home"]);
     other.client().publish("t", "new");
     let mut consumer = other.consumer("t", "c", 5);
     // If the first home had not yet found the other node empty, its message waits until the other node's is finished.
@@ -234,6 +234,8 @@ fn a_topic_can_give_up_its_home_and_get_one_again() {
 fn order_and_dedupe_without_a_home_say_what_that_means() {
     let node = Node::start();
     let hint = |policy: [&str; 2]| asked(&node, &["policy", "set", policy[0], policy[1]]).stderr;
+    assert!(!hint(["t/*", "order=by body"]).contains("home"));
+    hint(["t", "home=any"]);
     assert!(
         hint(["t/*", "order=all"])
             .contains("no order, unless the topic has a home: bruit policy set 't' home=one")

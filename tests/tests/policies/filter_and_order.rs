@@ -62,6 +62,7 @@ fn what_a_channel_left_out_stays_finished_over_a_crash_and_can_be_replayed_when_
 #[test]
 fn messages_of_one_key_come_one_after_the_other_wherever_the_consumers_are() {
     let mut mesh = Mesh::start(2);
+    set(&mesh, "t", "home=any");
     set(&mesh, "t*/c", "order=by upto:|");
     mesh.publish_once("t");
     for topic in ["t", "t#ephemeral"] {
@@ -95,6 +96,7 @@ fn messages_of_one_key_come_one_after_the_other_wherever_the_consumers_are() {
 #[test]
 fn a_relayed_consumer_gets_each_message_whose_turn_came_while_it_had_no_room() {
     let mesh = Mesh::start(2);
+    set(&mesh, "t", "home=any");
     set(&mesh, "t/c", "order=by upto:|");
     mesh[0].client().publish_all("t", &["a|1", "b|1", "c|1", "a|2", "b|2", "c|2"]);
     let mut consumer = mesh[1].consumer("t", "c", 10);
@@ -110,6 +112,7 @@ fn a_relayed_consumer_gets_each_message_whose_turn_came_while_it_had_no_room() {
 #[test]
 fn repeats_are_recognised_over_the_gaps_that_starts_in_a_mesh_leave() {
     let mut mesh = copying(2, &Options::new());
+    set(&mesh, "t", "home=any");
     set(&mesh, "t", "dedupe=1h by upto:|");
     mesh[0].client().publish("t", "a|1");
     for body in ["b|1", "a|2", "b|2"] {

@@ -100,7 +100,7 @@ pub(crate) async fn complete_fifo(call: &Call, name: &QueueName) -> Result<()> {
     }
     let followed = call.api.node().broker.policies();
     // A node that has not met its mesh may only lack the news.
-    if followed.has_home(name.topic())
+    if followed.asks_for_home(name.topic())
         || !call.api.node().mesh.has_settled()
         || !call.may(Right::Manage(name))
     {

@@ -105,7 +105,7 @@ async fn publish(api: &Api, name: &QueueName, messages: &[Outgoing], charge: Cha
     api.check_still_there(name)?;
 
     let kind = match name.is_fifo() {
-        true if !node.broker.policies().has_home(topic.as_str()) => {
+        true if !node.broker.policies().asks_for_home(topic.as_str()) => {
             return Err(Kind::NoHome.because("This FIFO queue has no home node. Call CreateQueue for it."));
         }
         true => PublishKind::FifoQueue,

@@ -65,8 +65,8 @@ pub use bruit_delivery::{
 pub use bruit_journal::{admission::Refused, matches, numbering::Numbering, ranges::RangeSet};
 #[doc(hidden)]
 pub use bruit_policy::{
-    ALL_DECLARABLE, ALL_KEYS, Deduplication, Kind as PolicyKind, Trait as PolicyTrait, UNCLAIMED, UNUSED,
-    is_part_of, is_stricter, widened,
+    ALL_DECLARABLE, ALL_KEYS, Deduplication, HomeRule, Implied, Kind as PolicyKind, Trait as PolicyTrait,
+    UNCLAIMED, UNUSED, is_part_of, is_stricter, widened,
 };
 pub use bruit_policy::{
     AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, DECLARABLE, Dedupe,

@@ -8,6 +8,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bruit_journal::matches;
 use bruit_wire::{ChannelName, nsq::Headers};
 
 use super::{DEAD_SUFFIX, ERRORS, EVENTS, Key, Policies, Value};
@@ -23,6 +24,27 @@ pub const SQS_DEDUPE: &str = "aws.dedupe";
 pub const SQS_GROUP: &str = "aws.group";
 
 const EPHEMERAL_SUFFIX: &str = "#ephemeral";
+
+/// What decides, beside the policies, whether `order` and `dedupe` give a topic a home.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HomeRule {
+    pub implied: Implied,
+    /// The value of `--copies`.
+    pub copies: usize,
+    /// The patterns of the topics that this node's settings leave without copies.
+    pub uncopied: Vec<String>,
+}
+
+/// Which of the topics that [need a home](Policies::needs_home) get one without asking for it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Implied {
+    /// None, since a member of an earlier release would go on storing its own publishes.
+    #[default]
+    Never,
+    /// Those that have had one. A single node needs no home, and one whose mesh keeps no copies could not be replaced.
+    IfKnown,
+    Always,
+}
 
 /// How far the channels of a topic have got through its terms.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,15 +102,76 @@ impl Gate {
 
 impl Policies {
     /// Whether one node stores all publishes of a topic.
-    ///
-    /// An ephemeral topic has no copies, so nobody could take over from its home. Each node writes its own events.
     pub fn has_home(&self, topic: &str) -> bool {
-        if topic.ends_with(EPHEMERAL_SUFFIX) || topic == EVENTS || topic == ERRORS {
-            return false;
+        match self.home_rule.implied {
+            Implied::Always => self.needs_home(topic),
+            Implied::IfKnown if self.term(topic).is_some() => self.needs_home(topic),
+            Implied::IfKnown | Implied::Never => self.asks_for_home(topic),
         }
-        let is_asked_for =
-            self.decided(topic, None, |it| if let Value::Home(is_one) = it { Some(*is_one) } else { None });
-        is_asked_for == Some(true) || self.is_fifo(topic)
+    }
+
+    /// Whether a topic has `home=one`, or is a FIFO queue.
+    #[doc(hidden)]
+    pub fn asks_for_home(&self, topic: &str) -> bool {
+        can_have_home(topic) && (self.home_policy(topic) == Some(true) || self.is_fifo(topic))
+    }
+
+    /// Whether a topic asks for a home, or `order` or `dedupe` imply one.
+    #[doc(hidden)]
+    pub fn needs_home(&self, topic: &str) -> bool {
+        let has_use = || self.is_ordered(topic) || self.deduplication(topic).is_some();
+        self.asks_for_home(topic) || (has_use() && self.may_imply_home(topic))
+    }
+
+    /// Whether `order` or `dedupe` would give a topic a home. Without copies, nobody could take over from that.
+    #[doc(hidden)]
+    pub fn may_imply_home(&self, topic: &str) -> bool {
+        let HomeRule { copies, uncopied, .. } = &*self.home_rule;
+        let is_covered = || !uncopied.iter().any(|pattern| matches(pattern, topic));
+        let is_copied = *copies > 1 && self.copies(topic, *copies).map_or_else(is_covered, |it| it > 1);
+        is_copied && can_have_home(topic) && self.home_policy(topic).is_none()
+    }
+
+    fn home_policy(&self, topic: &str) -> Option<bool> {
+        self.decided(topic, None, |it| if let Value::Home(is_one) = it { Some(*is_one) } else { None })
+    }
+
+    /// Whether any of these channels has an `order` that implies a home.
+    #[doc(hidden)]
+    pub fn orders_any(&self, topic: &str, channels: &[ChannelName]) -> bool {
+        let mut names = channels.iter().map(ChannelName::as_str);
+        names.any(|channel| spans_terms(channel) && self.order(topic, channel).is_some())
+    }
+
+    /// What [`with_channels`](Self::with_channels) has found for a topic.
+    #[doc(hidden)]
+    pub fn is_ordered(&self, topic: &str) -> bool {
+        self.ordered.get(topic).is_some()
+    }
+
+    /// The same policies, for a mesh in which these topics have these channels.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_channels<'a>(mut self, topics: impl Iterator<Item = (&'a str, Vec<ChannelName>)>) -> Self {
+        for (topic, channels) in topics {
+            let is_ordered = self.orders_any(topic, &channels);
+            if is_ordered != self.is_ordered(topic) {
+                self.ordered.set(topic.into(), is_ordered.then_some(()));
+            }
+        }
+        self
+    }
+
+    /// The same policies under another rule. Without one, no home is implied.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_home_rule(self, home_rule: Arc<HomeRule>) -> Self {
+        Self { home_rule, ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn home_rule(&self) -> Arc<HomeRule> {
+        Arc::clone(&self.home_rule)
     }
 
     /// Whether a topic is that of an SQS FIFO queue. Such a queue has a home without a policy that 0.2.0 would not know.
@@ -116,15 +199,23 @@ impl Policies {
     }
 
     /// The gate of a channel, until it is known to have no more messages of earlier terms.
-    ///
-    /// Dead letters come in the order of their deaths, and an ephemeral channel has no past to wait for.
     pub fn gate(&self, topic: &str, channel: &str) -> Option<Gate> {
         let gates = self.gates.get(topic)?;
         let replay = gates.replays.get(channel).copied();
         let open = gates.open.get(channel).copied().filter(|_| replay.is_none()).unwrap_or(1);
-        let is_exempt = channel.ends_with(DEAD_SUFFIX) || channel.ends_with(EPHEMERAL_SUFFIX);
-        (open < gates.term && !is_exempt && self.has_home(topic)).then_some(Gate { open, replay })
+        (open < gates.term && spans_terms(channel) && self.has_home(topic)).then_some(Gate { open, replay })
     }
+}
+
+/// An ephemeral topic has no copies, so nobody could take over from its home. Each node writes its own events.
+fn can_have_home(topic: &str) -> bool {
+    !topic.ends_with(EPHEMERAL_SUFFIX) && topic != EVENTS && topic != ERRORS
+}
+
+/// Whether a channel can keep one order across homes. Dead letters come in the order of their deaths, and an ephemeral channel
+/// has no past to wait for.
+fn spans_terms(channel: &str) -> bool {
+    !channel.ends_with(DEAD_SUFFIX) && !channel.ends_with(EPHEMERAL_SUFFIX)
 }
 
 #[cfg(test)]
@@ -150,6 +241,47 @@ mod tests {
         let without = ["logs", "log3", "replies#ephemeral", EVENTS, ERRORS];
         assert!(with.iter().all(|topic| policies.has_home(topic)));
         assert!(!without.iter().any(|topic| policies.has_home(topic)));
+    }
+
+    fn under(implied: Implied, copies: usize, texts: &[&str]) -> Policies {
+        policies(texts).with_home_rule(Arc::new(HomeRule { implied, copies, uncopied: vec!["lone*".into()] }))
+    }
+
+    #[test]
+    fn dedupe_implies_a_home_unless_the_topic_opts_out_or_has_no_copies() {
+        let texts = ["* dedupe 5m by body", "offline home any", "single copies 1", "lone2 copies 2"];
+        let policies = under(Implied::Always, 2, &texts);
+        assert!(["orders", "lone2"].iter().all(|topic| policies.has_home(topic)));
+        let without = ["offline", "single", "lone1", "replies#ephemeral", EVENTS];
+        assert!(!without.iter().any(|topic| policies.has_home(topic)));
+        assert!(!under(Implied::Always, 1, &texts).has_home("orders"));
+    }
+
+    #[test]
+    fn order_implies_a_home_only_while_a_lasting_channel_has_it() {
+        let with = |policies: Policies, channels: &[&str]| {
+            let channels = channels.iter().map(|it| it.parse().unwrap()).collect();
+            policies.with_channels([("t", channels)].into_iter())
+        };
+        let policies = || under(Implied::Always, 2, &["t/o* order all", "t/*.dead order all"]);
+        assert!(!with(policies(), &["loose", "once#ephemeral", "loose.dead"]).has_home("t"));
+
+        let ordered = with(policies(), &["loose", "ordered"]).with_topics([("u", Vec::new())].into_iter());
+        assert!(ordered.has_home("t"));
+        assert!(!with(ordered, &["loose"]).has_home("t"));
+    }
+
+    #[test]
+    fn a_node_that_is_left_alone_keeps_its_homes_and_an_older_member_suspends_them() {
+        let gates = Gates { term: 2, open: BTreeMap::new(), replays: BTreeMap::new() };
+        let homes = |implied| {
+            let policies = under(implied, 2, &["* dedupe 5m by body", "asked home one"]);
+            let policies = policies.with_gates([("known", Some(gates.clone()))].into_iter());
+            ["asked", "known", "new"].map(|topic| policies.has_home(topic))
+        };
+        assert_eq!(homes(Implied::Never), [true, false, false]);
+        assert_eq!(homes(Implied::IfKnown), [true, true, false]);
+        assert_eq!(homes(Implied::Always), [true; 3]);
     }
 
     #[test]

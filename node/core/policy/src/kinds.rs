@@ -53,7 +53,7 @@ pub(super) const KINDS: &[Kind] = &[
     kind(HOME, Topic, (|it| either(it, "one", "any").map(Value::Home), written::unchanged), Keeps, With("one", Homes),
         &[Declarable],
         "one to have a single node store all publishes, so that order, dedupe and max-depth apply in the whole mesh, or any \
-         to store each at the node that takes it"),
+         to store each at the node that takes it. order and dedupe imply one"),
     kind("keep", Topic, (keep, written::times_or_sizes), History, Nothing, &[Declarable, DropsAtOnce, WaitsForTrust, GoesByClock],
         "how long or how much to keep of what everybody is done with: 7d, 50GiB, or \"7d 50GiB\""),
     kind("lease", Channel, (retries::lease, written::time), Keeps, Nothing, &[Declarable],

@@ -64,6 +64,7 @@ pub use self::{
 pub use self::{
     declared::ALL_DECLARABLE,
     deduplication::Deduplication,
+    home::{HomeRule, Implied},
     kinds::{Kind, Trait},
     strictness::{is_part_of, is_stricter, widened},
     unattended::{UNCLAIMED, UNUSED},
@@ -122,6 +123,9 @@ pub struct Policies {
     copying: Arc<()>,
     /// By topic. They are the mesh's state, and no user's wish.
     gates: SharedMap<Arc<str>, Arc<Gates>>,
+    /// The topics of which the mesh has a channel that [implies a home](Self::orders_any).
+    ordered: SharedMap<Arc<str>, ()>,
+    home_rule: Arc<HomeRule>,
 }
 
 impl Policy {
@@ -239,12 +243,13 @@ impl Policies {
                 copying = Arc::default();
             }
         }
-        Self { gates: self.gates.clone(), ..Self::summed_up(index, self.keeps_all, copying) }
+        let (gates, ordered, home_rule) = (self.gates.clone(), self.ordered.clone(), self.home_rule());
+        Self { gates, ordered, home_rule, ..Self::summed_up(index, self.keeps_all, copying) }
     }
 
     fn summed_up(index: Index, keeps_all: bool, copying: Arc<()>) -> Self {
         let (most_copies, have_bounds) = (index.most_copies(), index.has_bounds());
-        Self { index, keeps_all, most_copies, have_bounds, copying, gates: SharedMap::default() }
+        Self { index, keeps_all, most_copies, have_bounds, copying, ..Self::default() }
     }
 
     /// Whether replicas have to have the same under other policies. May say no although they do.

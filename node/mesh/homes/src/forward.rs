@@ -34,6 +34,7 @@ use crate::{
     node::{Node, arbiter},
     older,
     outcome::{Forwarded, PublishError},
+    votes,
 };
 
 /// How long a link stays without a publish.
@@ -235,7 +236,7 @@ fn route(node: &Node, topic: &TopicName) -> Result<Route, String> {
     };
     match term.node {
         other if !view.serves_itself(other) => {
-            Err(format!("its home {other} is away, and no replica has taken over"))
+            Err(format!("its home {other} is away, and no replica has taken over{}", votes::hint(node)))
         }
         // That release stores what is not sent over SQS wherever it comes in.
         other if view.lacks(other, Capability::Homes) && node.broker.policies().is_fifo(topic.as_str()) => {

@@ -9,14 +9,18 @@ use bruit_wire::{
     nsq::{Content, HeaderBlock, Headers},
 };
 use parking_lot::{Mutex, RwLock};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::{
     batch::{self, Message, Mode},
     keys::{self, Inherited},
-    messages::{Place, Stored, Wanted},
+    mandate::Mandate,
+    messages::{HOME_WAIT, Place, Stored, Wanted},
     node::{Node, fit, home_near, is_region_unknown, is_surely_arbiter, with_room},
-    older,
+    older, votes,
 };
 
 /// How long a node waits to hear of a term that another one knows, and how often it looks.
@@ -25,13 +29,16 @@ const NEWS_LOOK: Duration = Duration::from_millis(5);
 /// How long an arbiter waits for gossip about a publisher's region. Its choice lasts for as long as the home runs.
 const REGION_WAIT: Duration = Duration::from_secs(3);
 /// How long a node leaves the first home to another arbiter. That one may need all of [`REGION_WAIT`], and both together must
-/// stay below [`HOME_WAIT`](crate::HOME_WAIT).
+/// stay below [`HOME_WAIT`].
 const ARBITER_WAIT: Duration = Duration::from_secs(5);
 /// The pause before a node is asked again for keys that it has not told.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 pub(crate) struct HomeTerms {
     pub(crate) node: Arc<Node>,
+    pub(crate) mandate: watch::Sender<Mandate>,
+    /// Since when that has not covered all its terms.
+    pub(crate) outvoted_since: Mutex<Option<Instant>>,
     /// Whoever prepares a term holds the inner lock, so that the others wait for the same one.
     held: Mutex<BTreeMap<TopicName, Slot>>,
     /// Held from the check of a term until its batch is staged: see [`HomeTerms::fence`].
@@ -71,7 +78,14 @@ pub(crate) enum NotStaged {
 
 impl HomeTerms {
     pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self { node, held: Mutex::default(), staging: Mutex::default() }
+        let mandate = watch::Sender::new(Mandate::TermsOf(node.mesh.view()));
+        Self {
+            node,
+            mandate,
+            outvoted_since: Mutex::default(),
+            held: Mutex::default(),
+            staging: Mutex::default(),
+        }
     }
 
     /// Wait until this node can take a topic's publishes, which come `from` a node.
@@ -97,7 +111,12 @@ impl HomeTerms {
             self.appoint_first_home(&topic, from).await?;
         }
         self.hear_of(&topic, least).await;
+        self.pass_on_unwanted(&topic, from).await;
         let term = own_term(node, &topic).ok_or("it is moving to another node")?;
+        let mut mandate = self.mandate.subscribe();
+        if timeout(NEWS_WAIT, mandate.wait_for(|it| it.covers(&topic, term))).await.is_err() {
+            return Err(self.outvoted());
+        }
         if let Some(home_term) =
             slot.as_ref().filter(|home_term| home_term.term == Some(term) && home_term.is_current(node))
         {
@@ -115,6 +134,18 @@ impl HomeTerms {
         Ok(Arc::clone(home_term))
     }
 
+    /// Why a topic's publishes are refused at once: this node is its home, and has lacked the votes for longer than a publish waits.
+    pub(crate) fn lasting_refusal(&self, topic: &TopicName) -> Option<String> {
+        let has_lasted = self.outvoted_since.lock().is_some_and(|since| since.elapsed() >= HOME_WAIT);
+        let term = has_lasted.then(|| own_term(&self.node, topic)).flatten()?;
+        let is_covered = self.mandate.borrow().covers(topic, term);
+        (!is_covered).then(|| format!("the topic {topic} takes no publishes now: {}", self.outvoted()))
+    }
+
+    fn outvoted(&self) -> String {
+        format!("its home {} {}", self.node.mesh.node_id(), votes::OUTVOTED)
+    }
+
     /// If that is another node, the forwarder hears of its term and goes there, as after any move.
     async fn appoint_first_home(&self, topic: &TopicName, forwarder: NodeId) -> Result<(), String> {
         let node = &self.node;
@@ -126,13 +157,17 @@ impl HomeTerms {
         let _ = timeout(REGION_WAIT, region_known).await;
 
         // The forwarder may lack news of a member, which other forwarders ask at this moment. It goes there too once it has that
-        // news. If it never comes, this is a partition, in which each side may have a home.
+        // news. If it never comes, this is a partition, and the vote decides.
         let decided = node.until_view(|view| has_home(view) || is_surely_arbiter(view, topic));
         let _ = timeout(ARBITER_WAIT, decided).await;
 
-        let view = older::current_view(node, topic);
-        let is_needed = node.broker.policies().has_home(topic.as_str()) && node.mesh.has_started();
-        if is_needed && !node.is_leaving() && !has_home(&view) {
+        let is_open =
+            || node.mesh.has_started() && !node.is_leaving() && !has_home(&older::current_view(node, topic));
+        if is_open() && !votes::may_begin(node, [topic]).await && is_open() {
+            return Err(format!("it has no home yet, and {} {}", node.mesh.node_id(), votes::OUTVOTED));
+        }
+        if is_open() {
+            let view = node.mesh.view();
             let home = home_near(&view, topic, forwarder).unwrap_or(view.me());
             if home == view.me() {
                 // Replicas take over only for a node of which they have something.
@@ -141,6 +176,27 @@ impl HomeTerms {
             node.begin_terms(vec![(topic.clone(), home)]).await;
         }
         Ok(())
+    }
+
+    /// Pass a home to the `forwarder` if only that one's settings give the topic a home. Its publishes would wait for ever.
+    async fn pass_on_unwanted(&self, topic: &TopicName, forwarder: NodeId) {
+        let node = &self.node;
+        let is_unwanted = || {
+            let view = node.mesh.view();
+            let term = view.home(topic.as_str()).and_then(Home::current);
+            term.is_some_and(|term| term.node == view.me() && forwarder != view.me())
+                && node.mesh.has_started()
+                && !node.broker.policies().has_home(topic.as_str())
+        };
+        // More often, one of the two has yet to hear of a policy.
+        let heard = async {
+            while is_unwanted() {
+                sleep(NEWS_LOOK).await;
+            }
+        };
+        if timeout(NEWS_WAIT, heard).await.is_err() {
+            node.begin_terms(vec![(topic.clone(), forwarder)]).await;
+        }
     }
 
     /// Wait for a moment until the broker follows a term, and the latest one in the view. Return whether it does.
@@ -186,7 +242,9 @@ impl HomeTerms {
         }
 
         let _staging = self.staging.lock();
-        if !home_term.is_current(node) {
+        let has_mandate =
+            home_term.term.is_none_or(|term| self.mandate.borrow().covers(&home_term.topic, term));
+        if !has_mandate || !home_term.is_current(node) {
             return Err(NotStaged::Elsewhere(None));
         }
         home_term.stage(node, mode, batch::charge(frame), &messages, signal).map_err(|why| {

@@ -15,6 +15,7 @@ use crate::{
     keys,
     messages::{Answer, ClearancesOf, HOME_WAIT, Keys, KeysOf, Request, Wanted},
     node::Node,
+    votes,
 };
 
 /// How long the other node may take to read the last frame. A node that stops must not close the connection before.
@@ -49,6 +50,7 @@ async fn answer(home_terms: &Arc<HomeTerms>, from: NodeId, link: &mut Framed) ->
         Request::Clearances(question) => frame_of(
             &background.hand_over(Box::pin(async move { backlogs::answer(&asked, &question).await })).await?,
         ),
+        Request::Vote(claims) => frame_of(&votes::agrees(&home_terms.node, from, &claims)),
         Request::Keys(question) => frame_of(
             &background.hand_over(Box::pin(async move { answer_keys(&asked, &question).await })).await??,
         ),
@@ -80,6 +82,12 @@ async fn publish(
     wanted: Wanted,
 ) -> io::Result<Option<String>> {
     let node = &home_terms.node;
+    if let Some(why) = home_terms.lasting_refusal(&topic) {
+        link.output.send(vec![frame_of(&Answer::Ready)]).await?;
+        node.mesh.patience_with_all(HOME_WAIT).wait_for(link.input.frame()).await??;
+        link.output.send(vec![frame_of(&Answer::Refused(why, Some(Code::Unavailable.into())))]).await?;
+        return Ok(None);
+    }
     let home_term = match home_terms.enter(topic, wanted, from).await {
         Ok(home_term) => home_term,
         Err(why) => return Ok(Some(why)),

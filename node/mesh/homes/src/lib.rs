@@ -9,8 +9,9 @@
 //!
 //! The home's own publishers take the same way, over a link in memory.
 //!
-//! Each change of home begins a new *term*, and a message has its term in a header. There is no vote: [`succession`] has the
-//! replica of a home that is gone begin the next term, and the highest term counts. The new home learns the [`keys`] of recent
+//! Each change of home begins a new *term*, and a message has its term in a header. [`succession`] has the
+//! replica of a home that is gone begin the next term, and the highest term counts. That takes the [`votes`] of a [`quorum`], and
+//! a home that may have been replaced loses its [`mandate`]. The new home learns the [`keys`] of recent
 //! messages before it takes its [`home_term`]. Older messages stay where they are, so [`gates`] hold a new one back in ordered
 //! channels until those of its key are finished, also in [`replays`].
 //! [`older`] keeps nodes of 0.2.0 informed, which know homes only for SQS's FIFO queues.
@@ -20,6 +21,7 @@
 //! - A publish whose fate is unknown is sent again only if `dedupe` will recognise it.
 //! - A node that has answered a question about a term stores nothing more in an earlier one.
 //! - A message waits only for older ones, so some message of every key can always be delivered.
+//! - Only one side of a partition stores a topic's publishes, unless `--when-alone` says `accept`.
 //! - Two homes may repeat and reorder messages, but lose none: each stores and copies them as any node does.
 
 mod asking;
@@ -30,13 +32,16 @@ mod gates;
 mod home_term;
 mod intake;
 mod keys;
+mod mandate;
 mod messages;
 mod node;
 mod older;
 mod outcome;
+mod quorum;
 mod replays;
 mod scans;
 mod succession;
+mod votes;
 
 use std::{sync::Arc, time::Duration};
 
@@ -97,6 +102,7 @@ impl Homes {
 
         // After an upgrade the gates have to be there before any consumer.
         older::reconcile(&node, &older::fifo_queues(&node.mesh.view()));
+        node.env.spawn_until(exit, mandate::tend(Arc::clone(&home_terms)));
         node.env.spawn_until(exit, succession::tend(Arc::clone(&home_terms)));
         node.env.spawn_until(exit, gates::tend(Arc::clone(&home_terms)));
         Arc::new(Self { lines: Arc::new(Lines::new(Arc::clone(&home_terms))), home_terms })

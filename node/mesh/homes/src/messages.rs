@@ -40,6 +40,16 @@ pub(crate) enum Request {
     Keys(KeysOf),
     /// Answered by [`Clearances`], by nodes that have that capability.
     Clearances(ClearancesOf),
+    /// Answered by whether the node agrees to them all, by nodes that have implied homes.
+    Vote(Vec<Claim>),
+}
+
+/// A node wants to be a topic's home, or to appoint one.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) topic: TopicName,
+    /// The latest term that it knows, with the home. It goes on with a term of its own, and ends that of another node.
+    pub(crate) term: Option<(u64, NodeId)>,
 }
 
 /// What a forwarder takes the other node for.

@@ -9,6 +9,8 @@
 //! | is down, or its disk has failed | the replica that serves its messages | itself |
 //! | has no replica, and was forgotten or never had the topic | the first node that is fit | a node of the home's region, or itself |
 //! | shares its term with another node | the one of them that counts | itself |
+//!
+//! To end the term of another node takes a [vote](votes).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,14 +19,14 @@ use std::{
 };
 
 use bruit_broker::Policies;
-use bruit_gossip::{Capability, Home, HomeChange, NodeId, View};
+use bruit_gossip::{Capability, Home, HomeChange, NodeId, Term, View};
 use bruit_wire::TopicName;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     home_term::HomeTerms,
     node::{Node, fit, holds_copies, home_near, is_full, is_steward, share_region, storing, with_room},
-    older,
+    older, votes,
 };
 
 /// The pause between two looks, and after how long to look again although the mesh has not changed.
@@ -77,7 +79,12 @@ pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
             let next = homes().filter_map(|(topic, home)| {
                 Some((topic.clone(), successor(node, &view, &away, topic, home)?))
             });
-            node.begin_terms(next.collect()).await;
+            let is_own = |(topic, _): &(TopicName, NodeId)| {
+                current(&view, topic).is_some_and(|it| it.node == view.me())
+            };
+            let (own, of_others) = next.partition(is_own);
+            node.begin_terms(own).await;
+            replace(node, &view, of_others).await;
             hold_own_topics(node);
             forget_deleted(node, &view, &deleted).await;
             older::inform(node).await;
@@ -96,6 +103,23 @@ pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
         }
         sleep(INTERVAL).await;
     }
+}
+
+/// Begin terms in the place of homes that are away in `view`, if a majority agrees.
+async fn replace(node: &Arc<Node>, view: &View, mut next: Vec<(TopicName, NodeId)>) {
+    if next.is_empty() || !votes::may_begin(node, Vec::from_iter(next.iter().map(|(topic, _)| topic))).await {
+        return;
+    }
+    let (now, policies) = (node.mesh.view(), node.broker.policies());
+    next.retain(|(topic, _)| {
+        let term = current(view, topic).filter(|term| current(&now, topic) == Some(*term));
+        term.is_some_and(|term| !can_be_home(&now, &policies, topic, term.node)) && !node.is_leaving()
+    });
+    node.begin_terms(next).await;
+}
+
+fn current(view: &View, topic: &TopicName) -> Option<Term> {
+    view.home(topic.as_str())?.current()
 }
 
 fn can_be_home(view: &View, policies: &Policies, topic: &TopicName, node: NodeId) -> bool {

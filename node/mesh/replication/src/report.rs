@@ -177,6 +177,11 @@ impl Replication {
         self.state.lock().control.complete_replicas(self.mesh.node_id()) > 0
     }
 
+    /// The nodes that may have copies of this node's messages, also if they are replicas no more.
+    pub fn holders(&self) -> std::collections::BTreeSet<NodeId> {
+        self.state.lock().control.own_holders().clone()
+    }
+
     /// Whether this node has taken over for an absent owner.
     pub fn serves(&self, owner: NodeId) -> bool {
         self.state.lock().control.is_served(owner)

@@ -12,7 +12,7 @@ pub(crate) mod sifting;
 pub(crate) mod source;
 mod unattended;
 
-use bruit_broker::{HOME, plain_key};
+use bruit_broker::{HOME, Policy, plain_key};
 use bruit_cluster::{ask::Missing, defaults::Stored, policies::Setting};
 use bruit_wire::TopicName;
 
@@ -107,15 +107,21 @@ impl Queues {
         Ok(Applied { has_changed: !changed.is_empty(), is_saved, missing, withheld, tightened })
     }
 
-    /// Begin a new term for the topics that get a home again.
+    /// Begin a new term for the topics that may get a home again.
     async fn resume_homes(&self, setting: &Setting) {
-        let Some(policy) = setting.policy().filter(|it| plain_key(&it.key) == HOME && it.value == "one")
-        else {
-            return;
+        let is_implied = match (plain_key(&setting.key), setting.value.as_deref()) {
+            (HOME, Some("one") | None) => false,
+            ("order" | "dedupe", Some(_)) => true,
+            _ => return,
         };
+        let policy = Policy { pattern: setting.pattern.clone(), key: String::new(), value: String::new() };
         let before = self.node.broker.policies();
-        let gets_one =
-            |topic: &TopicName| policy.matches_topic(topic.as_str()) && !before.has_home(topic.as_str());
+        let gets_one = |topic: &TopicName| {
+            let topic = topic.as_str();
+            policy.matches_topic(topic)
+                && !before.has_home(topic)
+                && (!is_implied || before.may_imply_home(topic))
+        };
         self.node.homes.resume(gets_one).await;
     }
 

@@ -7,12 +7,13 @@ use std::{
 };
 
 use bruit_broker::{
-    Broker, Gates, Policies, Policy, PolicyKind, glob_for, is_route, is_stricter, named_topic, plain_key,
+    Broker, Gates, HomeRule, Implied, Policies, Policy, PolicyKind, glob_for, is_route, is_stricter,
+    named_topic, plain_key,
 };
 use bruit_config::Config;
 use bruit_env::exit::Exiting;
 use bruit_gossip::{Capability, Mesh, Now, PolicyEdit, Step, View};
-use bruit_wire::ChannelName;
+use bruit_wire::{ChannelName, TopicName};
 use tokio::time::timeout;
 
 use super::{Changes, barrier::ages, late_drops};
@@ -70,8 +71,38 @@ pub(crate) fn apply(membership: &Membership, broker: &Broker, configured: &[Poli
     let view = membership.core.view();
     let is_provisional = membership.lateness(|it, now| it.is_provisional(now));
     let gates = view.homes().map(|(topic, _)| (topic.as_str(), gates_of(&view, topic.as_str())));
-    broker.set_policies(Policies::new(of(&view, configured)).keeping_all(is_provisional).with_gates(gates));
+    let policies = Policies::new(of(&view, configured)).keeping_all(is_provisional).with_gates(gates);
+
+    let (config, topics) = (broker.commits().outbox.config(), view.topics());
+    let rule = HomeRule {
+        implied: implied(membership, &view),
+        copies: config.copies,
+        uncopied: config.uncopied.clone(),
+    };
+    let channels = topics.iter().map(|topic| (topic.as_str(), view.lasting_channels(topic.as_str())));
+    broker.set_policies(policies.with_home_rule(Arc::new(rule)).with_channels(channels));
     view
+}
+
+/// Which topics get a home for their `order` or `dedupe`.
+///
+/// An older member counts while it is away too. It may come back as it was, and each switch would reorder messages.
+fn implied(membership: &Membership, view: &View) -> Implied {
+    let members = || view.members().iter().map(|member| member.peer.id);
+    let has_copies = members().any(|node| view.storage(node).is_none_or(|disk| disk.holds_copies));
+    let is_in_mesh = (view.members().len() > 1 && has_copies) || membership.joining.lock().is_seeking();
+    match members().any(|node| view.predates_implied_homes(node)) {
+        true => Implied::Never,
+        false if is_in_mesh => Implied::Always,
+        false => Implied::IfKnown,
+    }
+}
+
+/// The topics that have got their first ordered channel since the view `followed`, or lost their last.
+fn reordered<'a>(view: &'a View, followed: &'a View, policies: &Policies) -> BTreeSet<&'a str> {
+    let mut topics = BTreeSet::from_iter(view.topics_differing(followed).map(TopicName::as_str));
+    topics.retain(|it| policies.orders_any(it, &view.lasting_channels(it)) != policies.is_ordered(it));
+    topics
 }
 
 /// What every node has to be able to do for a policy to hold, if earlier releases cannot.
@@ -123,17 +154,13 @@ pub(crate) async fn follow_views(
         let [routes_heard, drops_heard] = changes.late_lists().map(|list| list.lock().count());
         let view = core.view();
         let before = broker.policies();
-        if before.keeps_all() != is_provisional {
-            followed = apply(&changes.membership, broker, configured);
-        } else if !followed.has_policies_of(&view) || view.homes_differing(&followed).next().is_some() {
-            let differing = view.policies_differing(&followed);
-            let moved = view.homes_differing(&followed).map(|topic| Some(topic.as_str()));
-            followed =
-                match differing.iter().map(|policy| named_topic(&policy.pattern)).chain(moved).collect() {
-                    Some(topics) => apply_to(&topics, &view, broker, configured),
-                    None => apply(&changes.membership, broker, configured),
-                };
-        }
+        let is_like = before.keeps_all() == is_provisional
+            && before.home_rule().implied == implied(&changes.membership, &view);
+        followed = match is_like.then(|| changed_topics(&view, &followed, &before)).flatten() {
+            Some(topics) if topics.is_empty() => Arc::clone(&view),
+            Some(topics) => apply_to(&topics, &view, broker, configured),
+            None => apply(&changes.membership, broker, configured),
+        };
 
         let timestamp = broker.clock().timestamp();
         let has_routes = changes.route_changes.lock().follow(routes_heard, timestamp);
@@ -149,11 +176,21 @@ pub(crate) async fn follow_views(
     }
 }
 
-/// Like [`apply`], if only the homes of these topics, or policies that name them, have changed. Thousands of queues may each have their own.
+/// The topics for which the broker has to follow something else than in the view `followed`. `None` if that may be any.
+fn changed_topics<'a>(view: &'a View, followed: &'a View, before: &Policies) -> Option<BTreeSet<&'a str>> {
+    let differing =
+        if followed.has_policies_of(view) { Vec::new() } else { view.policies_differing(followed) };
+    let others =
+        view.homes_differing(followed).map(TopicName::as_str).chain(reordered(view, followed, before));
+    differing.into_iter().map(|policy| named_topic(&policy.pattern)).chain(others.map(Some)).collect()
+}
+
+/// Like [`apply`], if only the homes, channels or own policies of these topics have changed. Thousands of queues may each have their own.
 fn apply_to(topics: &BTreeSet<&str>, view: &Arc<View>, broker: &Broker, configured: &[Policy]) -> Arc<View> {
     let policies =
         broker.policies().with_topics(topics.iter().map(|topic| (*topic, naming(view, configured, topic))));
     let policies = policies.with_gates(topics.iter().map(|topic| (*topic, gates_of(view, topic))));
+    let policies = policies.with_channels(topics.iter().map(|topic| (*topic, view.lasting_channels(topic))));
     broker.set_policies_of(policies, topics.iter().copied());
     Arc::clone(view)
 }

@@ -1,8 +1,14 @@
 //! Shows readers a new view, and waits until the broker follows it.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use bruit_gossip::Name;
+use tokio::time::timeout;
 
 use super::{Changes, late_policies::NextView};
+
+/// How long a new channel waits for its topic to need a home.
+const ORDER_WAIT: Duration = Duration::from_secs(1);
 
 impl Changes {
     /// Show readers the current view and have the names saved, if anything has changed. Return whether it has.
@@ -34,6 +40,14 @@ impl Changes {
         let number = self.core.progress.news_heard.fetch_add(1, Relaxed) + 1;
         self.core.woken.notify_one();
         self.core.progress.news_followed.reaches(number).await;
+    }
+
+    /// After a channel was made: wait until its `order`, if it has one, sends publishes to a home.
+    pub(crate) async fn follow_order(&self, name: &Name) {
+        if self.core.broker.policies().orders_any(name.topic.as_str(), name.channel.as_slice()) {
+            // A node that is starting follows no policies yet, and takes no publishes either.
+            let _ = timeout(ORDER_WAIT, self.follow_policies()).await;
+        }
     }
 
     /// Wait until the broker follows the policies that the catalogue has now.

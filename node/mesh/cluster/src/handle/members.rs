@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_gossip::{About, Input, Name, NodeId, Peer, Storage, Unlisted, View};
+use bruit_gossip::{About, Input, MemberState, Name, NodeId, Peer, Storage, Unlisted, View};
 use bruit_wire::{Endpoint, TopicName};
 use tokio::time::Instant;
 
@@ -132,6 +132,27 @@ impl MeshHandle {
     /// The view, and who may be running that it does not show.
     pub fn view_and_unmet(&self) -> (Arc<View>, Unmet) {
         unmet::with_view(&self.membership)
+    }
+
+    /// The nodes that keep copies, and may be running out of reach: they are down, or unheard of since this node's start.
+    ///
+    /// Those that a majority has outlived are left out, unless nodes without copies may have been part of that majority.
+    #[doc(hidden)]
+    pub fn missing_keepers(&self) -> BTreeSet<NodeId> {
+        let mut unheard_of = BTreeSet::from_iter(self.unheard_of().into_iter().map(|(peer, _)| peer.id));
+        for known in self.membership.to_recall.lock().iter().filter(|it| it.state == MemberState::Left) {
+            unheard_of.remove(&known.peer.id);
+        }
+
+        let view = self.view();
+        let kept_none = &self.membership.previous_life.kept_no_copies;
+        let keeps_copies =
+            |node: &NodeId| view.storage(*node).map_or(!kept_none.contains(node), |disk| disk.holds_copies);
+        let do_all_keep = view.members().iter().all(|it| keeps_copies(&it.peer.id));
+        let is_outlived = |node: &NodeId| do_all_keep && self.membership.outlived.lock().contains(*node);
+        let down = view.members().iter().filter(|it| it.state == MemberState::Down).map(|it| it.peer.id);
+        let absent = down.chain(unheard_of).filter(keeps_copies);
+        absent.filter(|node| !is_outlived(node) && !self.was_written_off(*node)).collect()
     }
 
     /// Have every node forget a node that is down.

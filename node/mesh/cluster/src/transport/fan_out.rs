@@ -29,6 +29,11 @@ impl<T: Send + 'static> FanOut<T> {
         self.before(std::future::pending()).await
     }
 
+    /// The next one, unless all have come.
+    pub async fn next_result(&mut self) -> Option<T> {
+        self.0.recv().await
+    }
+
     /// Those that come before `deadline`.
     pub async fn until(self, deadline: Instant) -> Vec<T> {
         self.before(sleep_until(deadline)).await

@@ -76,14 +76,14 @@ fn note_on_home(policy: &Policy, view: &View, after: &Policies) -> Option<String
     let without_home = || {
         let known = matching_topics(view, policy).into_iter().map(|topic| topic.to_string());
         // A pattern stands for the topics that are yet to come.
-        known.chain([topics.to_owned()]).any(|topic| !after.has_home(&topic))
+        known.chain([topics.to_owned()]).any(|it| !after.asks_for_home(&it) && !after.may_imply_home(&it))
     };
     let meaning = match policy.key.as_str() {
         SQS_HOME => return Some(format!("{SQS_HOME} is kept by the nodes, and this changes nothing")),
-        HOME if policy.value == "one" && !after.has_home(topics) => {
+        HOME if policy.value == "one" && !after.asks_for_home(topics) => {
             return Some("#ephemeral topics and the nodes' own events have no home".to_owned());
         }
-        HOME if policy.value == "any" && after.has_home(topics) => {
+        HOME if policy.value == "any" && after.asks_for_home(topics) => {
             return Some("a FIFO queue keeps its home".to_owned());
         }
         "order" => "messages that are published at different nodes have no order",

@@ -286,7 +286,7 @@ fn around(setting: &Setting, followed: &Policies, view: &View, configured: &[Pol
 
     [before, after].map(|list| match topic {
         Some(topic) => followed.with_topics([(topic, list)].into_iter()).keeping_all(false),
-        None => Policies::new(list.into_iter()),
+        None => Policies::new(list.into_iter()).with_home_rule(followed.home_rule()),
     })
 }
 

@@ -1,13 +1,16 @@
-//! Who may set the policies that refuse publishes. A team may stop only its own topics.
+//! Who may set the policies that refuse publishes, or give a topic a home. A team may stop only its own topics.
 //!
 //! A full channel refuses for its whole topic, and for every topic from which routes lead there.
 
 use bruit_access::auth::lacks;
-use bruit_broker::{Policy, QUOTA, Route, is_route};
+use bruit_broker::{Policy, QUOTA, Route, is_route, named_topic, plain_key};
 use bruit_cluster::policies;
 use bruit_http::reply::ApiError;
 use bruit_queues::{bypassed_quota, refusing_behind, topics_behind};
-use bruit_wire::auth::{Grant, Scope};
+use bruit_wire::{
+    TopicName,
+    auth::{Grant, Scope},
+};
 use http::StatusCode;
 
 use crate::http::call::Call;
@@ -21,9 +24,11 @@ pub(super) fn check(call: &Call, pattern: &str, key: &str, value: Option<&str>) 
         |value: &str| Policy { pattern: pattern.into(), key: key.into(), value: value.into() }.written().ok();
     let why = match key {
         QUOTA => Some("only a token with the scope admin may change a quota".to_owned()),
-        _ => value
-            .and_then(written)
-            .and_then(|policy| evasion(call, &policy).or_else(|| objection(call, team, &policy))),
+        _ => value.and_then(written).and_then(|policy| {
+            evasion(call, &policy)
+                .or_else(|| objection(call, team, &policy))
+                .or_else(|| new_home(call, team, &policy))
+        }),
     };
     why.map_or(Ok(()), |why| Err(ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why)))
 }
@@ -32,6 +37,29 @@ pub(super) fn check(call: &Call, pattern: &str, key: &str, value: Option<&str>) 
 fn evasion(call: &Call, policy: &Policy) -> Option<String> {
     let quota = bypassed_quota(&call.state.broker.policies(), policy)?;
     Some(format!("this route would lead around the quota {quota}, and needs a token with the scope admin"))
+}
+
+/// A home costs all publishers of its topic a hop, and has them wait in a partition. So a guest's `order` must not bring one.
+fn new_home(call: &Call, team: &Grant, policy: &Policy) -> Option<String> {
+    let (topics, channels) = policy.pattern.split_once('/')?;
+    if plain_key(&policy.key) != "order" || team.manages(topics, None) || channels.ends_with("#ephemeral") {
+        return None;
+    }
+    let (followed, view) = (call.state.broker.policies(), call.state.mesh.view());
+    // Workers declare the same at each start.
+    if policies::of(&view, &call.state.config.policies).any(|known| known == *policy) {
+        return None;
+    }
+
+    let known = if named_topic(topics).is_some() { Vec::new() } else { view.topics() };
+    let matching = known.iter().map(TopicName::as_str).filter(|topic| policy.matches_topic(topic));
+    // A pattern stands for the topics that are yet to come.
+    matching.chain([topics]).any(|it| followed.may_imply_home(it) && !followed.needs_home(it)).then(|| {
+        format!(
+            "order gives the whole topic a home, and {}: have its owner set home=one, or home=any",
+            lacks("manage", topics, None)
+        )
+    })
 }
 
 fn objection(call: &Call, team: &Grant, policy: &Policy) -> Option<String> {

@@ -92,7 +92,12 @@ pub(crate) async fn establish(
         return hold(&changes.core, name, creation).map(|_| Vec::new());
     }
     let (shared, name) = (Arc::clone(changes), name.clone());
-    detached(&changes.core, async move { create_in_turn(&shared, name, creation).await }).await
+    detached(&changes.core, async move {
+        let missing = create_in_turn(&shared, name.clone(), creation).await?;
+        shared.follow_order(&name).await;
+        Ok(missing)
+    })
+    .await
 }
 
 /// See [`MeshHandle::consult`](crate::MeshHandle::consult).

@@ -174,6 +174,7 @@ pub(crate) async fn take_part(
     changes.follow_news().await;
     if id.is_some_and(|id| id.verb == Verb::Create) {
         preparation.begin();
+        changes.follow_order(name).await;
     }
     if verb == Verb::Delete {
         // Its defaults have gone too.
