@@ -104,9 +104,9 @@ pub enum Excuse {
     WitnessDown,
     /// A node has stopped while another that keeps copies was away, or had only just come back.
     TwoAway,
-    /// The topic's home may have lacked a replica, or have been away without one that could follow it.
+    /// The topic's home may have lacked a replica or a majority, or have been away without one that could follow it.
     NoHome,
-    /// Nodes that run have been unable to hear each other for a second or more, so each side may have had a home.
+    /// Nodes that run have been unable to hear each other for a second or more, and no vote had settled which side has the home.
     TwoHomes,
     /// The message may have been only on the disk of a home that has gone.
     AbsentDisk,

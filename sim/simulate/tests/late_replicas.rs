@@ -92,6 +92,7 @@ fn a_stand_in_is_not_complete_until_it_has_replaced_a_replica_that_stays_away() 
 #[test]
 fn a_stand_in_gets_the_backlog_of_an_ordered_channel_at_once() {
     story("ordered", &["faults = ['5s kill n2 for 40s']"], async |user, _| {
+        user.ask("n1", "POST /policies/set?pattern=t&key=home&value=any", "").await;
         user.set("n1", "order", "all").await;
         fill(user).await;
         assert_eq!(figure(user.at(9).await, "at_risk").await, 0);

@@ -8,6 +8,7 @@ mod doubts;
 mod ephemeral;
 mod first_homes;
 mod forgetting;
+mod home_votes;
 mod late_changes;
 mod late_hosts;
 mod late_replicas;

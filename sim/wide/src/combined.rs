@@ -21,7 +21,7 @@ const OF_TOPICS: [Choice; 5] = [
     // Producers count at different speeds, so the slower ones repeat old numbers.
     ("dedupe", 450, &["20s by body", "1h by body", "1h by json:/number", "1h by json:/number"]),
     ("durability", USUAL, &["os", "fsync"]),
-    ("home", 500, &["one"]),
+    ("home", 500, &["one", "any"]),
     ("keep", USUAL, &["1h", "1h 10MiB"]),
 ];
 

@@ -417,12 +417,13 @@ impl Draft {
     /// a seed's plan as it is.
     fn homes(&mut self, dice: &mut Dice) {
         let channels = self.targets.channels.clone();
+        let mut homed = Vec::new();
         // Each topic has this channel.
         for topic in channels.iter().filter_map(|queue| queue.strip_suffix("/billing")) {
             if !dice.chance(333) {
                 continue;
             }
-            self.set(&format!("policies.'{topic}'.home"), "one");
+            homed.push(topic);
 
             // A FIFO queue has its own policies.
             let is_orderable = |queue: &&String| queue.starts_with(topic) && !queue.ends_with(".fifo/sqs");
@@ -437,6 +438,10 @@ impl Draft {
                 // Like each producer without `at`, this one takes the nodes in turn.
                 self.set(&format!("producers.'{topic}-web'.repeats"), ["10%", "30%"][dice.index(2)]);
             }
+        }
+        // The others get theirs from `order` and `dedupe`.
+        for topic in homed.into_iter().filter(|_| dice.chance(500)) {
+            self.set(&format!("policies.'{topic}'.home"), "one");
         }
     }
 

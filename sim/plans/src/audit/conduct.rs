@@ -11,7 +11,7 @@ use super::{
 use crate::{
     evidence::{Refusal, Takeover, Unanswered, Verdict},
     excuse::{Excuse, first_excuse},
-    fault::Kind,
+    fault::{Fault, Kind},
     ledger::Outage,
     loss::depth,
     operations::Verb,
@@ -198,7 +198,25 @@ fn may_lack_home(schedule: &Schedule<'_>, topic: &str, period: &Period) -> bool 
         let copies = &schedule.plan.config_of(home).copies;
         is_stuck || (is_copied && copies.refuses_alone() && replicas < copies.others_synced())
     };
-    schedule.has_two_away(&period) || (0..schedule.plan.nodes.len()).any(is_on_its_own)
+    schedule.has_two_away(&period)
+        || may_lack_majority(schedule, &period)
+        || (0..schedule.plan.nodes.len()).any(is_on_its_own)
+}
+
+/// Whether half of the nodes that vote on homes may have been silent in `period`. One that has stopped in order has no vote.
+fn may_lack_majority(schedule: &Schedule<'_>, period: &Period) -> bool {
+    let plan = schedule.plan;
+    let keepers = || (0..plan.nodes.len()).filter(|node| plan.config_of(*node).copies.hold);
+    let is_silent = |node: &usize| {
+        let hits = |it: &Fault| {
+            it.nodes().contains(node) && !matches!(it.kind, Kind::Restart | Kind::Drain | Kind::Add)
+        };
+        !schedule.is_well(*node, period) && schedule.any(period, hits)
+    };
+    let (silent, well) =
+        (keepers().filter(is_silent).count(), keepers().filter(|it| schedule.is_well(*it, period)).count());
+    let votes = |node| plan.config_of(node).copies.when_alone != bruit_config::WhenAlone::Accept;
+    silent >= well.max(1) && (0..plan.nodes.len()).any(votes)
 }
 
 /// How many publishes got `OK`.

@@ -9,7 +9,7 @@ pub(super) mod order;
 use super::schedule::{Period, Schedule};
 use crate::{
     excuse::{Excuse, first_excuse},
-    fault::{Fault, Kind},
+    fault::{Detail, Fault, Kind},
     operations::REJOIN_MS,
 };
 
@@ -24,10 +24,30 @@ fn lapse(schedule: &Schedule<'_>, period: &Period) -> Option<Excuse> {
     // Two homes outlast their cause until the nodes have met again.
     let lately = period.start().saturating_sub(REJOIN_MS)..=*period.end();
     first_excuse! {
-        schedule.during(&lately).any(is_split) => TwoHomes,
+        schedule.during(&lately).any(is_split) && !has_settled_sides(schedule, &lately) => TwoHomes,
         schedule.any(&lately, Fault::sets_disk_back) => DiskSetBack,
         schedule.has_two_away(period) => TwoAway,
     }
+}
+
+/// Whether the only split in `period` is a partition into sides that had begun before, and so has left one side with the home.
+///
+/// What a home takes as it is being cut off may not reach the other side. A node that comes or goes changes who votes.
+fn has_settled_sides(schedule: &Schedule<'_>, period: &Period) -> bool {
+    let mut splits = schedule.during(period).filter(|(fault, lasts)| is_split((fault, lasts.clone())));
+    let (Some((fault, lasts)), None) = (splits.next(), splits.next()) else { return false };
+    schedule.plan.votes_on_homes()
+        && lasts.start() < period.start()
+        && makes_sides(fault, schedule.plan.nodes.len())
+        && !schedule.has_turnover(&(*lasts.start()..=*period.end()))
+}
+
+/// Whether a fault parts the nodes into groups, within which all hear each other and between which nothing passes.
+fn makes_sides(fault: &Fault, nodes: usize) -> bool {
+    let side_of =
+        |one| Vec::from_iter((0..nodes).filter(|other| one == *other || !fault.separates(one, *other)));
+    (fault.kind, &fault.detail) == (Kind::Partition, &Detail::Plain)
+        && (0..nodes).all(|one| side_of(one).into_iter().all(|other| side_of(other) == side_of(one)))
 }
 
 /// Whether a fault lasts long enough for nodes that run to take each other for gone.

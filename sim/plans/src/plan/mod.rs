@@ -5,6 +5,7 @@ mod broadcast;
 mod buffers;
 mod changes;
 mod features;
+mod homes;
 mod keys;
 mod network;
 mod nodes;
@@ -342,16 +343,6 @@ impl Plan {
         // Most plans have no such policy, and matching them all takes time.
         self.policies.iter().find(|it| it.key == key)?;
         self.policies_of(queue).into_iter().find(|it| it.key == key).map(|it| it.value)
-    }
-
-    /// Whether a topic has the policy `home=one`.
-    pub(crate) fn asks_for_home(&self, topic: &str) -> bool {
-        self.policy(topic, "home").is_some_and(|value| value == "one")
-    }
-
-    /// Whether one node stores the publishes of a topic, whichever node answers them.
-    pub(crate) fn has_home(&self, topic: &str) -> bool {
-        is_fifo(topic) || self.asks_for_home(topic)
     }
 
     /// The most copies that any policy asks for.

@@ -229,6 +229,12 @@ fn a_topic_with_a_home_is_refused_anywhere_while_no_node_can_be_its_home() {
     }
     assert!(!is_excused(HOME, "faults = '25s restart n2 for 1m'"));
     assert!(!is_excused(HOME, "faults = '25s drain n2 for 1m'"));
+
+    let cut_off =
+        |nodes, more| is_excused(HOME, &format!("{four}\nfaults = '10s partition {nodes} for 1m'\n{more}"));
+    assert!(
+        cut_off("n3,n4", "") && !cut_off("n4", "") && !cut_off("n3,n4", "settings.when_alone = 'accept'")
+    );
 }
 
 #[test]

@@ -48,7 +48,7 @@ struct Try {
 pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
     let topic = topic_of(queue);
     let Some(attempts) = schedule.ledger.attempts.get(topic) else { return };
-    let asks_for_home = schedule.plan.asks_for_home(topic);
+    let promises_home = schedule.plan.promises_home(topic);
     let judged_from = if attempts.changes_keys() { after_last_change(schedule, topic) } else { 0 };
 
     let mut in_order = Vec::from_iter(schedule.ledger.messages(queue));
@@ -56,7 +56,7 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
     let mut latest: BTreeMap<u64, &Delivered> = BTreeMap::new();
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for message in in_order {
-        let is_promised = |it: &Attempt| asks_for_home || attempts.line(*it, &Ordering::Group).is_some();
+        let is_promised = |it: &Attempt| promises_home || attempts.line(*it, &Ordering::Group).is_some();
         let first = attempts.of(message.body).next().filter(|it| it.sent >= judged_from).filter(is_promised);
         let Some(key) = first.and_then(|first| attempts.dedupe_key(first)) else { continue };
         found.judge(Check::Once, 1);

@@ -53,7 +53,7 @@ struct Overtaking<'a> {
 pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
     let Some(attempts) = schedule.ledger.attempts.get(topic_of(queue)) else { return };
     let spans_nodes =
-        |it: &Ordering| matches!(it, Ordering::Group) || schedule.plan.asks_for_home(topic_of(queue));
+        |it: &Ordering| matches!(it, Ordering::Group) || schedule.plan.promises_home(topic_of(queue));
     let Some(ordering) = schedule.ordering(queue).filter(spans_nodes) else { return };
     let arrivals = arrivals(schedule, queue, attempts, &ordering);
     let followers = Followers::new(&arrivals);

@@ -49,7 +49,8 @@ fn a_key_gives_one_message_within_the_window() {
 
 #[test]
 fn only_a_topic_with_a_home_and_dedupe_is_judged() {
-    assert!([HOME, DEDUPE].into_iter().all(|plan| passes(&twice(plan, true, ("a-1", 45_000)))));
+    let plans = [HOME, &format!("{DEDUPE}\npolicies.orders.home = 'any'"), DEDUPE];
+    assert_eq!(plans.map(|plan| passes(&twice(plan, true, ("a-1", 45_000)))), [true, true, false]);
 }
 
 #[test]
@@ -81,6 +82,13 @@ fn two_homes_or_two_absent_nodes_excuse_the_publishes_of_their_time() {
     assert!(with("'35s partition n2 for 5s'") && with("'33s kill n1 for 1m', '35s kill n2 for 1m'"));
     assert!(!with("'5s partition n2 for 5s'") && !with("'50s partition n2 for 5s'"));
     assert!(with("'1s backup n1', '35s restore n1'"));
+}
+
+#[test]
+fn a_partition_that_the_nodes_have_had_time_to_notice_excuses_two_homes_only_under_accept() {
+    let with = |fault, more| passes(&repeated(&format!("faults = '{fault} for 1m'\n{more}"), true));
+    assert!(!with("15s partition n2", "") && with("15s partition n2", "settings.when_alone = 'accept'"));
+    assert!(with("25s partition n2", "") && with("15s partition n1 to n2", ""));
 }
 
 #[test]

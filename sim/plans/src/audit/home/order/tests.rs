@@ -67,7 +67,10 @@ fn a_message_waits_until_the_one_before_is_finished() {
 
 #[test]
 fn only_an_ordered_channel_of_a_topic_with_a_home_is_judged() {
-    assert!(is_in_order(&play(HOME, SWAPPED)) && is_in_order(&play(ORDER, SWAPPED)));
+    assert!(is_in_order(&play(HOME, SWAPPED)) && !is_in_order(&play(ORDER, SWAPPED)));
+    for without in ["policies.orders.home = 'any'", "policies.orders.copies = 1"] {
+        assert!(is_in_order(&play(&format!("{ORDER}\n{without}"), SWAPPED)), "{without}");
+    }
     assert!(!passes("", SWAPPED));
 }
 
