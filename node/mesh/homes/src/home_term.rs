@@ -9,15 +9,12 @@ use bruit_wire::{
     nsq::{Content, HeaderBlock, Headers},
 };
 use parking_lot::{Mutex, RwLock};
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use crate::{
     batch::{self, Message, Mode},
     keys::{self, Inherited},
-    mandate::Mandate,
+    mandate::Tenure,
     messages::{HOME_WAIT, Place, Stored, Wanted},
     node::{Node, fit, home_near, is_region_unknown, is_surely_arbiter, with_room},
     older, votes,
@@ -36,9 +33,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 pub(crate) struct HomeTerms {
     pub(crate) node: Arc<Node>,
-    pub(crate) mandate: watch::Sender<Mandate>,
-    /// Since when that has not covered all its terms.
-    pub(crate) outvoted_since: Mutex<Option<Instant>>,
+    pub(crate) tenure: Arc<Tenure>,
     /// Whoever prepares a term holds the inner lock, so that the others wait for the same one.
     held: Mutex<BTreeMap<TopicName, Slot>>,
     /// Held from the check of a term until its batch is staged: see [`HomeTerms::fence`].
@@ -78,14 +73,8 @@ pub(crate) enum NotStaged {
 
 impl HomeTerms {
     pub(crate) fn new(node: Arc<Node>) -> Self {
-        let mandate = watch::Sender::new(Mandate::TermsOf(node.mesh.view()));
-        Self {
-            node,
-            mandate,
-            outvoted_since: Mutex::default(),
-            held: Mutex::default(),
-            staging: Mutex::default(),
-        }
+        let tenure = Arc::new(Tenure::new(&node));
+        Self { node, tenure, held: Mutex::default(), staging: Mutex::default() }
     }
 
     /// Wait until this node can take a topic's publishes, which come `from` a node.
@@ -113,7 +102,7 @@ impl HomeTerms {
         self.hear_of(&topic, least).await;
         self.pass_on_unwanted(&topic, from).await;
         let term = own_term(node, &topic).ok_or("it is moving to another node")?;
-        let mut mandate = self.mandate.subscribe();
+        let mut mandate = self.tenure.mandate.subscribe();
         if timeout(NEWS_WAIT, mandate.wait_for(|it| it.covers(&topic, term))).await.is_err() {
             return Err(self.outvoted());
         }
@@ -136,9 +125,9 @@ impl HomeTerms {
 
     /// Why a topic's publishes are refused at once: this node is its home, and has lacked the votes for longer than a publish waits.
     pub(crate) fn lasting_refusal(&self, topic: &TopicName) -> Option<String> {
-        let has_lasted = self.outvoted_since.lock().is_some_and(|since| since.elapsed() >= HOME_WAIT);
+        let has_lasted = self.tenure.outvoted_since.lock().is_some_and(|since| since.elapsed() >= HOME_WAIT);
         let term = has_lasted.then(|| own_term(&self.node, topic)).flatten()?;
-        let is_covered = self.mandate.borrow().covers(topic, term);
+        let is_covered = self.tenure.mandate.borrow().covers(topic, term);
         (!is_covered).then(|| format!("the topic {topic} takes no publishes now: {}", self.outvoted()))
     }
 
@@ -243,7 +232,7 @@ impl HomeTerms {
 
         let _staging = self.staging.lock();
         let has_mandate =
-            home_term.term.is_none_or(|term| self.mandate.borrow().covers(&home_term.topic, term));
+            home_term.term.is_none_or(|term| self.tenure.mandate.borrow().covers(&home_term.topic, term));
         if !has_mandate || !home_term.is_current(node) {
             return Err(NotStaged::Elsewhere(None));
         }

@@ -102,7 +102,7 @@ impl Homes {
 
         // After an upgrade the gates have to be there before any consumer.
         older::reconcile(&node, &older::fifo_queues(&node.mesh.view()));
-        node.env.spawn_until(exit, mandate::tend(Arc::clone(&home_terms)));
+        node.env.spawn_until(exit, mandate::tend(Arc::clone(&node), Arc::clone(&home_terms.tenure)));
         node.env.spawn_until(exit, succession::tend(Arc::clone(&home_terms)));
         node.env.spawn_until(exit, gates::tend(Arc::clone(&home_terms)));
         Arc::new(Self { lines: Arc::new(Lines::new(Arc::clone(&home_terms))), home_terms })

@@ -9,13 +9,14 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use bruit_cluster::ask::NORMAL;
 use bruit_gossip::{Home, MemberState, NodeId, Term, View};
 use bruit_wire::TopicName;
+use parking_lot::Mutex;
 use tokio::{
     select,
+    sync::watch,
     time::{Instant, sleep, timeout},
 };
 
 use crate::{
-    home_term::HomeTerms,
     messages::Claim,
     node::Node,
     quorum::Voters,
@@ -53,8 +54,24 @@ impl Mandate {
     }
 }
 
-pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
-    let (node, mandate) = (&home_terms.node, &home_terms.mandate);
+/// What [`tend`] has decided.
+pub(crate) struct Tenure {
+    pub(crate) mandate: watch::Sender<Mandate>,
+    /// Since when that has not covered all terms of this node.
+    pub(crate) outvoted_since: Mutex<Option<Instant>>,
+}
+
+impl Tenure {
+    pub(crate) fn new(node: &Node) -> Self {
+        Self {
+            mandate: watch::Sender::new(Mandate::TermsOf(node.mesh.view())),
+            outvoted_since: Mutex::default(),
+        }
+    }
+}
+
+pub(crate) async fn tend(node: Arc<Node>, tenure: Arc<Tenure>) {
+    let (node, mandate) = (&node, &tenure.mandate);
     if votes::is_waived(node) {
         mandate.send_replace(Mandate::All);
         return;
@@ -69,12 +86,8 @@ pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
             established = view;
         } else {
             let claims = own_claims(node, &view);
-            let review = Review {
-                home_terms: &home_terms,
-                voters: &voters,
-                claims: &claims,
-                established: &established,
-            };
+            let review =
+                Review { node, mandate, voters: &voters, claims: &claims, established: &established };
             if !is_decided || !mandate.borrow().covers_all(&claims) {
                 let changed = node.until_view(|_| votes::voters(node).absent != voters.absent);
                 select! {
@@ -88,7 +101,7 @@ pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
                 decided_for = Some(voters.absent.clone());
             }
             let is_outvoted = !mandate.borrow().covers_all(&claims) && node.mesh.has_started();
-            note_outcome(&home_terms, is_outvoted);
+            note_outcome(&tenure, is_outvoted);
             if matches!(*mandate.borrow(), Mandate::All) {
                 established = view;
             }
@@ -103,8 +116,8 @@ pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
     }
 }
 
-fn note_outcome(home_terms: &HomeTerms, is_outvoted: bool) {
-    let mut since = home_terms.outvoted_since.lock();
+fn note_outcome(tenure: &Tenure, is_outvoted: bool) {
+    let mut since = tenure.outvoted_since.lock();
     if is_outvoted && since.is_none() {
         *since = Some(Instant::now());
         tracing::warn!("this node stores no publishes as a home, since it {OUTVOTED}");
@@ -123,7 +136,8 @@ fn own_claims(node: &Node, view: &View) -> Vec<Claim> {
 
 /// One decision about the mandate.
 struct Review<'a> {
-    home_terms: &'a HomeTerms,
+    node: &'a Arc<Node>,
+    mandate: &'a watch::Sender<Mandate>,
     voters: &'a Voters,
     claims: &'a [Claim],
     established: &'a Arc<View>,
@@ -132,7 +146,7 @@ struct Review<'a> {
 impl Review<'_> {
     /// Narrow the mandate at once as far as there is doubt, and return the one that holds after that is cleared up.
     async fn run(&self) -> Mandate {
-        let Self { home_terms: HomeTerms { node, mandate, .. }, voters, claims, .. } = *self;
+        let Self { node, mandate, voters, claims, .. } = *self;
         let had_all = mandate.borrow().covers_all(claims);
         if had_all && voters.absent.is_empty() {
             return Mandate::All;
@@ -171,8 +185,7 @@ impl Review<'_> {
 
     /// Those that are forgotten take over from nobody.
     fn holders(&self) -> BTreeSet<NodeId> {
-        let (view, mut holders) =
-            (self.home_terms.node.mesh.view(), self.home_terms.node.replication.holders());
+        let (view, mut holders) = (self.node.mesh.view(), self.node.replication.holders());
         holders.retain(|it| view.member(*it).is_some() || self.voters.all.contains(it));
         holders
     }
