@@ -229,12 +229,19 @@ fn a_topic_with_a_home_is_refused_anywhere_while_no_node_can_be_its_home() {
     }
     assert!(!is_excused(HOME, "faults = '25s restart n2 for 1m'"));
     assert!(!is_excused(HOME, "faults = '25s drain n2 for 1m'"));
+}
 
-    let cut_off =
-        |nodes, more| is_excused(HOME, &format!("{four}\nfaults = '10s partition {nodes} for 1m'\n{more}"));
-    assert!(
-        cut_off("n3,n4", "") && !cut_off("n4", "") && !cut_off("n3,n4", "settings.when_alone = 'accept'")
-    );
+#[test]
+fn a_home_lacks_a_majority_only_while_half_of_the_voters_are_silent() {
+    let lacks = |(fault, more): (&str, &str)| {
+        let scene = Scene::audited(&format!("faults = '10s {fault} n3 for 1m'\n{more}"));
+        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+        may_lack_majority(&schedule, &(30_000..=31_000))
+    };
+    let two_vote = "settings.n1.hold_copies = false";
+    let accepting = format!("{two_vote}\nsettings.when_alone = 'accept'");
+    assert!(lacks(("kill", two_vote)) && lacks(("partition", two_vote)));
+    assert_eq!([("kill", ""), ("restart", two_vote), ("kill", &accepting)].map(lacks), [false; 3]);
 }
 
 #[test]
