@@ -123,6 +123,8 @@ pub struct Mesh {
     /// See [`Mesh::least_seal`].
     least_seal: u64,
     left: bool,
+    /// Whether it has written itself off, which comes a moment before it leaves.
+    leaves_for_good: bool,
     members_version: u64,
     rtts_shown: Duration,
     shown: Option<(u64, u64)>,
@@ -201,6 +203,7 @@ impl Mesh {
             renewals: join::Renewals::default(),
             least_seal: 0,
             left: false,
+            leaves_for_good: false,
             members_version: 0,
             rtts_shown: now.elapsed,
             shown: None,

@@ -117,10 +117,11 @@ impl Catalogue {
         }
     }
 
-    /// Take back this node's write-off, if it was only unlisted. At its next outage it would otherwise vanish at once, whatever
-    /// it holds. Return the note to broadcast.
-    pub(crate) fn relist(&mut self, now: Now, me: &Peer) -> Option<(NewsKey, Bytes)> {
-        if !self.was_unlisted(me.id) || self.has_retired(me) {
+    /// Take back this node's write-off, if it was only unlisted, or was taken for gone although it `stays`. At its next outage it
+    /// would otherwise vanish at once, whatever it holds. Return the note to broadcast.
+    pub(crate) fn relist(&mut self, now: Now, me: &Peer, stays: bool) -> Option<(NewsKey, Bytes)> {
+        let is_wrong = self.was_unlisted(me.id) || (stays && self.is_gone_for_good(me));
+        if !is_wrong || self.has_retired(me) {
             return None;
         }
         self.write_departure(now, &gone_key(me.id), &[])

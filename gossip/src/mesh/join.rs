@@ -138,7 +138,7 @@ impl Mesh {
     /// Take a new identity after leaving.
     fn rejoin(&mut self, now: Now) {
         let Some(me) = self.me.renew() else { return };
-        self.left = false;
+        (self.left, self.leaves_for_good) = (false, false);
         self.change_identity(now, me);
     }
 

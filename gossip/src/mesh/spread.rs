@@ -293,6 +293,7 @@ impl Mesh {
             Some(entry) if !entry.is_active() => entry.peer.generation,
             _ => return,
         };
+        self.leaves_for_good |= node == self.me.id;
         let notes = self.catalogue.write_off(now, node, generation);
         self.tell_notes(notes);
         self.timers.set(Due::Sweep, now.elapsed);

@@ -61,9 +61,9 @@ impl Mesh {
         }
     }
 
-    /// Say that this node is back, if it has heard that it was unlisted.
+    /// Say that this node is back, if it has heard that it was unlisted or forgotten.
     pub(super) fn relist(&mut self, now: Now) {
-        let note = self.catalogue.relist(now, &self.me);
+        let note = self.catalogue.relist(now, &self.me, !self.left && !self.leaves_for_good);
         self.tell_notes(note);
     }
 

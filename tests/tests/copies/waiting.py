@@ -5,6 +5,7 @@ import select
 import signal
 import sys
 import threading
+import time
 import unittest
 
 from harness import BRUIT, ROOT, TIMEOUT, Case, Connection, free_ports, request, until
@@ -80,12 +81,43 @@ class Waiting(Nodes):
         self.assertIn("was not stored", json.dumps(answer))
 
         producer = self.begin_publish(one, b"waits")
-        until("it is down", lambda: "is down" in self.doctor(one))
+        until("it is stored", lambda: self.stored(one))
         self.assert_unanswered(producer)
-        self.call(BRUIT, "members", "--forget", dead, f"--node={one.http}")
+        self.forget(one, dead)
         self.assertEqual(producer.frame(), b"OK")
         self.assertEqual(one.stop(), 0)
         self.assertEqual(self.begin_publish(self.again(one), b"alone").frame(), b"OK")
+
+    def forget(self, node, absent):
+        until("it is down", lambda: "is down or cut off" in self.doctor(node))
+        self.call(BRUIT, "members", "--forget", absent, f"--node={node.http}")
+
+    def test_a_node_that_was_forgotten_while_it_ran_is_waited_for_again_once_it_is_back(self):
+        one, two = self.pair()
+        absent = two.get("/mesh/members")["node"]
+        two.send_signal(signal.SIGSTOP)
+        self.forget(one, absent)
+
+        def is_missed():
+            two.send_signal(signal.SIGCONT)
+            until("they have met", lambda: one.alive() == two.alive() == 2)
+            time.sleep(2)
+            two.send_signal(signal.SIGSTOP)
+            until("it is gone", lambda: all(it["state"] == "down" for it in one.get("/mesh/members")["members"] if it["id"] == absent))
+            return request(one.http, "/pub?topic=t", "POST", "x")[0] == 503
+
+        # Nothing tells when it has taken the verdict back.
+        self.assertTrue(is_missed() or is_missed())
+
+    def test_a_node_that_was_forgotten_in_an_earlier_life_is_waited_for_after_a_restart(self):
+        one, two = self.pair()
+        absent = two.get("/mesh/members")["node"]
+        two.crash()
+        self.forget(one, absent)
+        two = self.again(two)
+        until("they have met", lambda: one.alive() == two.alive() == 2)
+        self.assertEqual([two.stop(), one.stop()], [0, 0])
+        self.assertEqual(request(self.again(one).http, "/pub?topic=t", "POST", "x")[0], 503)
 
     def test_a_request_that_was_under_way_hears_that_it_is_stored(self):
         one, two = self.pair()

@@ -150,9 +150,12 @@ impl MeshHandle {
             |node: &NodeId| view.storage(*node).map_or(!kept_none.contains(node), |disk| disk.holds_copies);
         let do_all_keep = view.members().iter().all(|it| keeps_copies(&it.peer.id));
         let is_outlived = |node: &NodeId| do_all_keep && self.membership.outlived.lock().contains(*node);
-        let down = view.members().iter().filter(|it| it.state == MemberState::Down).map(|it| it.peer.id);
-        let absent = down.chain(unheard_of).filter(keeps_copies);
-        absent.filter(|node| !is_outlived(node) && !self.was_written_off(*node)).collect()
+        // A node that has started again since it was forgotten counts like any other.
+        let is_forgotten = |peer: &Peer| self.core.state.lock().mesh.is_gone_for_good(peer);
+        let down =
+            view.members().iter().filter(|it| it.state == MemberState::Down && !is_forgotten(&it.peer));
+        let absent = down.map(|it| it.peer.id).chain(unheard_of).filter(keeps_copies);
+        absent.filter(|node| !is_outlived(node)).collect()
     }
 
     /// Have every node forget a node that is down.

@@ -30,7 +30,10 @@ pub(crate) fn with_view(membership: &Membership) -> (Arc<View>, Unmet) {
         view.members().iter().any(|m| m.peer.id == it.peer.id || m.peer.gossip == it.peer.gossip)
     };
     known.retain(|it| {
-        core.pool.is_some() && it.keeps_copies && !is_shown(it) && !core.was_written_off(it.peer.id)
+        core.pool.is_some()
+            && it.keeps_copies
+            && !is_shown(it)
+            && !core.state.lock().mesh.is_gone_for_good(&it.peer)
     });
     let unheard_of = BTreeSet::from_iter(known.iter().map(|it| it.peer.id)).into_iter().collect();
     (view, Unmet { is_new, unheard_of, kept_no_copies: Arc::clone(&earlier.kept_no_copies) })
