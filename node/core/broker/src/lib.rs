@@ -95,6 +95,7 @@ pub use self::{
     log::{
         chunk::{Chunk, Scattered},
         commits::{Commits, ReplicaRecords, Settled, Ticket},
+        hold::Hold,
         key_room::HeldKeys,
         outbox::{Behind, Cargo, Outbox, Overdue, Parcel},
     },

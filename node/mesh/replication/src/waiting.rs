@@ -57,16 +57,24 @@ impl Replication {
             );
         }
 
-        let mut named = Vec::from_iter(nodes.iter().take(NAMED_MAX).map(|node| self.state_of(*node, view)));
+        let mut named =
+            Vec::from_iter(nodes.iter().take(NAMED_MAX).map(|node| self.state_of(*node, control, view)));
         if nodes.len() > NAMED_MAX {
             named.push(format!("and {}", counted((nodes.len() - NAMED_MAX) as u64, "more node")));
         }
-        let if_gone = match nodes.iter().find(|node| view.member(**node).is_some_and(|it| !it.is_live())) {
-            Some(node) => {
-                format!(", or once those that are gone for good are forgotten: bruit members --forget {node}")
+        let is_absent = |node: &&NodeId| view.member(**node).is_some_and(|it| !it.is_live());
+        let if_gone = match Vec::from_iter(nodes.iter().filter(is_absent))[..] {
+            [only] if nodes.len() == 1 => {
+                format!(", or, only if it is gone for good, after bruit members --forget {only}")
             }
-            None if !self.mesh.has_settled() => ", or after bruit leave if all are gone for good".to_owned(),
-            None => String::new(),
+            ref absent if absent.len() == nodes.len() => {
+                ", or, only if all are gone for good, after bruit members --forget for each of them"
+                    .to_owned()
+            }
+            _ if !self.mesh.has_settled() => {
+                ", or, only if all are gone for good, after bruit leave".to_owned()
+            }
+            _ => String::new(),
         };
         format!(
             "lets publishes wait, since too few nodes take their copies: {}. They go on once a node takes them{if_gone}. \
@@ -75,14 +83,13 @@ impl Replication {
         )
     }
 
-    fn state_of(&self, node: NodeId, view: &View) -> String {
-        let disk = view.storage(node);
+    fn state_of(&self, node: NodeId, control: &Control, view: &View) -> String {
         let state = match view.member(node).map(|member| member.state) {
             None => "has not been heard of since this node started",
             Some(MemberState::Down) => "is down or cut off",
             Some(MemberState::Left) => "had stopped before this node started, and may be running again",
-            Some(_) if disk.is_some_and(|disk| disk.has_failed) => "has a disk that fails",
-            Some(_) if disk.is_some_and(|disk| disk.is_full) => "has a full disk",
+            Some(_) if view.storage(node).is_some_and(|disk| disk.has_failed) => "has a disk that fails",
+            Some(_) if control.is_out_of_room(node) => "has too little disk space for them",
             Some(_) => "does not confirm them",
         };
         format!("{} {state}", self.mesh.label(node))

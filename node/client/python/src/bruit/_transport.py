@@ -246,11 +246,13 @@ def _unserved(request: Request, failures: Mapping[Address, BruitError]) -> Bruit
         return of_proxy.error
 
     reasons = "; ".join(f"{node}: {why}" for node, why in failures.items()) or "too many requests are waiting"
-    error = UnavailableError(
-        f"no node has served {request.path} ({reasons}). "
+    advice = (
         "Check that one is running, and that BRUIT_NODE or Client(nodes) names its HTTP port. "
         "A sidecar that runs may be cut off, or have its token refused: see its log"
     )
+    if of_node and of_node.code == "too_few_nodes":
+        advice = "An earlier try may have been stored. `bruit doctor` says what the node lacks"
+    error = UnavailableError(f"no node has served {request.path} ({reasons}). {advice}")
     if of_node:
         error.code, error.index, error.limit = of_node.code, of_node.index, of_node.limit
     return error

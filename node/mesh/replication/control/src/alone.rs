@@ -41,6 +41,11 @@ impl Control {
         members.map(|node| node.peer.id).chain(self.facts.unheard_of.iter().copied())
     }
 
+    /// Whether a node has said that it has no room for this one's copies.
+    pub fn is_out_of_room(&self, node: NodeId) -> bool {
+        self.facts.is_full(node) || self.streams.values().any(|it| it.peer.id == node && it.is_out_of_room)
+    }
+
     /// What is not known of a node counts as yes. A full or failed disk may recover.
     fn may_keep_copies(&self, node: &Node) -> bool {
         let holds_copies = match node.storage {
