@@ -196,6 +196,16 @@ impl Kind {
 }
 
 impl Fault {
+    /// Whether an operator does this on an ordinary day.
+    pub(crate) fn is_orderly(&self) -> bool {
+        match self.kind {
+            Kind::Restart | Kind::Drain | Kind::Backup => true,
+            Kind::Add => self.original().is_none(),
+            Kind::Kill => matches!(self.target, Target::Consumers(_)),
+            kind => kind.is_of_queues(),
+        }
+    }
+
     /// A fault without clauses, which is over at once.
     pub(crate) fn new(at: Duration, kind: Kind, name: &str, target: Target) -> Self {
         Self {

@@ -28,7 +28,6 @@ mod two_disks;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::disks::{Copy, DiskState, Disks};
-pub(crate) use self::schedule::{HEAL_MS, KNOWN_AFTER_MS};
 pub use self::{
     departures::Aftermath,
     disks::{DAMAGE_FOUND_MS, DiskAudit, INTERVAL_MS},

@@ -86,7 +86,7 @@ fn is_expected(schedule: &Schedule<'_>, fault: &Fault, lasts: &Period) -> bool {
     let has_recovery =
         matches!(fault.kind, Kind::Stall | Kind::Kill | Kind::PowerOff) && !fault.nodes().is_empty();
     has_recovery
-        || Schedule::is_orderly(fault)
+        || fault.is_orderly()
         || schedule
             .during(lasts)
             .any(|(stall, stall_lasts)| is_part_of((fault, lasts), (stall, &stall_lasts)))

@@ -6,10 +6,11 @@ use bruit_policy::Policies;
 use bruit_wire::TopicName;
 
 use super::lines;
+pub(super) use crate::plan::{HEAL_MS, KNOWN_AFTER_MS};
 use crate::{
     attempts::Ordering,
     evidence::Evidence,
-    fault::{Fault, Kind, Target},
+    fault::{Fault, Kind},
     ledger::{Ledger, Outage},
     line::QUEUE,
     operations::Verb,
@@ -19,14 +20,10 @@ use crate::{
 /// From when until when, in milliseconds since the plan began.
 pub(super) type Period = RangeInclusive<u64>;
 
-/// How long a node has to be up before others can be expected to know and use it.
-pub(crate) const KNOWN_AFTER_MS: u64 = 5000;
 /// How long after a node's return the others may still lack what it has, or it what they have.
 const CATCH_UP_MS: u64 = 5000;
 /// How long a node may go on storing publishes after it was told to stop.
 const STOP_MS: u64 = 1500;
-/// How long nodes may take to find and use each other again after a fault. They try their seeds every 15 s.
-pub(crate) const HEAL_MS: u64 = 20_000;
 /// Hosts that are slower than this make a replica late without any fault.
 const SLOW_MS: u128 = 100;
 
@@ -316,17 +313,7 @@ impl<'a> Schedule<'a> {
 
     /// The same, apart from the faults of which `is_left_out` is true.
     pub(super) fn is_calm_but_for(&self, at: u64, is_left_out: impl Fn(&Fault) -> bool) -> bool {
-        self.is_quick() && !self.any(&(0..=at), |fault| !Self::is_orderly(fault) && !is_left_out(fault))
-    }
-
-    /// Whether an operator does this on an ordinary day.
-    pub(crate) fn is_orderly(fault: &Fault) -> bool {
-        match fault.kind {
-            Kind::Restart | Kind::Drain | Kind::Backup => true,
-            Kind::Add => fault.original().is_none(),
-            Kind::Kill => matches!(fault.target, Target::Consumers(_)),
-            kind => kind.is_of_queues(),
-        }
+        self.is_quick() && !self.any(&(0..=at), |fault| !fault.is_orderly() && !is_left_out(fault))
     }
 
     /// Whether disks and links are fast enough for no node to be late without a fault.

@@ -9,10 +9,9 @@ use bruit_config::Options;
 
 use crate::{
     attempts::Attempt,
-    audit::{HEAL_MS, KNOWN_AFTER_MS, Schedule},
     fault::{Fault, Kind, Variant},
     ledger::{Ledger, Publish},
-    plan::Plan,
+    plan::{HEAL_MS, KNOWN_AFTER_MS, Plan},
 };
 
 /// The messages of a topic that a node has rightly acknowledged alone, before such a fault took its disk.
@@ -69,7 +68,7 @@ fn may_be_known_to_be_away(plan: &Plan, ledger: &Ledger, node: usize, publish: &
         // Each fault that begins before the others have heard of its return puts that off.
         let mut known = back.saturating_add(KNOWN_AFTER_MS);
         for (other, from, until) in faults().filter(|(it, ..)| !it.nodes().is_empty()) {
-            if from <= known && until >= began && !Schedule::is_orderly(other) {
+            if from <= known && until >= began && !other.is_orderly() {
                 known = known.max(until.saturating_add(HEAL_MS));
             }
         }

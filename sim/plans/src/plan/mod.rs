@@ -34,6 +34,10 @@ pub const KEYS: &str = "length settle seed faults expect audit recovery nodes re
 
 /// A node that is silent for this long is given up.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node has to be up before others can be expected to know and use it.
+pub(crate) const KNOWN_AFTER_MS: u64 = 5000;
+/// How long nodes may take to find and use each other again after a fault. They try their seeds every 15 s.
+pub(crate) const HEAL_MS: u64 = 20_000;
 /// How long a publish waits at a node while its topic has no home.
 pub(crate) const HOME_WAIT: Duration = Duration::from_secs(10);
 /// The bytes that a key adds to a message at most, besides the name of its producer.
