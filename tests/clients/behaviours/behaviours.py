@@ -277,7 +277,7 @@ def first_node_is_down(stage: Stage) -> None:
 
 @behaviour
 def cut_off(stage: Stage) -> None:
-    local = stage.start(count=4)
+    local = stage.start("--when-alone=accept", count=4)
     local.stop()
     driver = stage.driver(*(node.http for node in stage.nodes), timeout=20)
     driver.publish("elsewhere")

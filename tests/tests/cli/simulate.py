@@ -17,6 +17,8 @@ topics.orders.channels = ["billing"]
 producers.web = { topic = "orders", rate = "24/s" }
 consumers.billing = { channel = "orders/billing", count = 3, takes = "100ms", ready = 2 }
 """
+# By default, publishes would wait for room at a replica before the own disk is full.
+ACCEPT = 'settings.when_alone = "accept"'
 
 
 def plan(length, *faults, more=""):
@@ -92,7 +94,7 @@ class Simulate(Case):
         self.assertIn("needs audit", self.simulate(plan("3s", more="recovery = true"), code=2))
 
     def test_events_tell_of_full_disks_in_the_sizes_of_the_plan(self):
-        text = plan("1m", "1s pause orders/billing", more='hosts.disk = "768MiB"').replace('"24/s"', '"30/s", size = 1000000')
+        text = plan("1m", "1s pause orders/billing", more=f'hosts.disk = "768MiB"\n{ACCEPT}').replace('"24/s"', '"30/s", size = 1000000')
         said = self.simulate(text, "--no-shrink", code=5)
         self.assertRegex(said, r"has 0 of 1 replica: other nodes take no more copies, and their disks are down to \d+ MB free")
         self.assertIn("refuses publishes: disk full, since 256 MiB are to stay free", said)
@@ -184,7 +186,7 @@ class Simulate(Case):
     def test_hosts_decide_how_long_a_publish_takes_and_when_a_disk_is_full(self):
         story = self.simulate(plan("1s", more='hosts = { sync = "30ms", distance = "40ms" }'), "--explain=longest_wait")
         self.assertGreaterEqual(int(re.search(r"responds with OK after (\d+) ms", story)[1]), 110)
-        full = plan("10s", "0s kill billing for 10s", more='hosts.disk = "12MiB"\nsettings.min_free_disk = "4MiB"')
+        full = plan("10s", "0s kill billing for 10s", more=f'hosts.disk = "12MiB"\nsettings.min_free_disk = "4MiB"\n{ACCEPT}')
         self.assertGreater(self.report(full.replace('/s"', '/s", size = "96KiB"'))["refused"], 0)
 
     def test_bundles_are_counted_whole_and_a_run_that_cannot_catch_up_says_what_is_left(self):

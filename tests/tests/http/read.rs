@@ -3,7 +3,7 @@
 use std::fs;
 
 use bruit_tests::{
-    Mesh, Node, Options, backup,
+    Mesh, Node, Options, accept_alone, backup,
     command::{asked, said},
     copies::{copying, destroy, start_again, wait_until_safe},
     data_directory::copy_files,
@@ -106,6 +106,7 @@ fn a_node_that_is_away_is_named_and_its_messages_come_when_it_is_back() {
 
 #[test]
 fn messages_that_a_replica_gives_back_are_read_although_later_ones_were() {
+    accept_alone();
     let mut mesh = keeping(copying(2, &Options::new()));
     let (mut reader, backup) = (Reader::at("first"), tempfile::tempdir().unwrap());
     mesh[0].client().publish("t", "0");

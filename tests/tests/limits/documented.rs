@@ -74,6 +74,10 @@ const TESTS: &[(&str, &str)] = &[
     ),
     ("those of a channel of an `#ephemeral` topic", "policies::key_order::an_ephemeral_topic_looks_less_far"),
     (
+        "[keys of `dedupe`](topics-reference.md#which-keys-dedupe-remembers), all topics",
+        "node/core/broker/src/tests/keys.rs::the_topic_with_most_keys_is_refused",
+    ),
+    (
         "messages in line in an `#ephemeral` topic or channel",
         "nsq::queue_lifecycle::an_ephemeral_topic_forgets",
     ),
@@ -81,10 +85,6 @@ const TESTS: &[(&str, &str)] = &[
     (
         "their messages in flight, requeued or delayed",
         "limits::memory::publishes_are_refused_while_consumers_hold",
-    ),
-    (
-        "[keys of `dedupe`](topics-reference.md#which-keys-dedupe-remembers), all topics",
-        "node/core/broker/src/tests/keys.rs::the_topic_with_most_keys_is_refused",
     ),
     ("free disk space", "storage::data_directory::a_full_disk_refuses_publishes_and_recovers"),
     (

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use bruit_tests::{Client, Mesh, Node, Options, command, read_reply, wait};
+use bruit_tests::{Client, Mesh, Node, Options, accept_alone, command, read_reply, wait};
 use serde_json::json;
 
 const MIB: usize = 1 << 20;
@@ -117,6 +117,7 @@ fn publishes_are_refused_while_consumers_hold_too_much_of_ephemeral_topics() {
 #[test]
 fn publishers_are_slowed_down_to_what_fits_the_memory() {
     const EACH: usize = 300;
+    accept_alone();
     let mesh = Mesh::start_with(2, &Options::new().variable("BRUIT_MAX_MEMORY", "128MiB".to_owned()));
     let node = &mesh[0];
     node.client().publish("t", "first");

@@ -42,7 +42,7 @@ class Addresses(Network):
         recipe = (ROOT / "node/manual/deploying.md").read_text().split("## systemd")[1].split("```")[1]
         edits = "\n".join(line for line in recipe.splitlines() if "bruit.toml" in line)
         self.sh(f"cp {ROOT}/node/deploy/systemd/bruit.toml .; {BRUIT} key generate > secret\n{edits.replace('/etc/bruit', '.')}")
-        self.start(*host, BRUIT, "--config=bruit.toml", "--data-path=data", "--min-free-disk=0").address()
+        self.start(*host, BRUIT, "--config=bruit.toml", "--data-path=data", "--min-free-disk=0", "--when-alone=accept").address()
         self.call(*host, BRUIT, "pub", "orders", "x")
         found = until("it is listed", lambda: json.loads(self.sh("curl -s 127.0.0.1:4151/lookup?topic=orders", host)).get("producers"))
         address = "{broadcast_address}:{tcp_port}".format(**found[0])
@@ -68,7 +68,7 @@ class Addresses(Network):
         hosts = [self.host("left"), self.host("right")]
         for at, host in enumerate(hosts):
             self.plug(host, f"10.77.0.{at + 1}/24")
-            self.member(host, f"data{at}", "--join=10.77.0.1", "--policy=*/c: rate=100/s").address()
+            self.member(host, f"data{at}", "--join=10.77.0.1", "--policy=*/c: rate=100/s", "--when-alone=accept").address()
         self.wait_for_copies(*hosts)
         for host in hosts:
             self.sh("ip rule add ipproto udp dport 4161 blackhole; ip rule add ipproto tcp dport 4150 blackhole", host)

@@ -17,7 +17,7 @@
 use std::{fs, ops::Range, path::Path, process::Command};
 
 use bruit_tests::{
-    Message, Node, Options,
+    Message, Node, Options, accept_alone,
     command::asked,
     copies::{copies, wait_until_safe},
     tree, wait,
@@ -119,6 +119,7 @@ fn a_damaged_file_stops_the_start_and_the_next_one_repeats_nothing() {
 
 #[test]
 fn a_replica_gives_each_channel_its_own_backlog() {
+    accept_alone();
     let dir = left_by_nsqd("stopped");
     let replica = Node::start();
     let mut node = Options::new().data_path(dir.path()).join(&replica).start();

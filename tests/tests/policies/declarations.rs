@@ -3,7 +3,7 @@
 use std::thread;
 
 use bruit_tests::{
-    Mesh, Node, Options,
+    Mesh, Node, Options, accept_alone,
     command::said,
     copies::{copying, start_again},
     pull::{answer, pull, pull_one},
@@ -170,6 +170,7 @@ fn overlapping_declarations_do_not_mix() {
 
 #[test]
 fn a_declaration_outlives_a_deletion_that_its_node_has_missed_in_either_order() {
+    accept_alone();
     let delete: fn(&Node) =
         |node| assert_eq!(node.http().post("/channel/delete?topic=t&channel=c", "").status, 200);
     let repeat: fn(&Node) = |node| {

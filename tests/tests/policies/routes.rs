@@ -1,7 +1,7 @@
 //! Routes, topics that only route, and dead letters that move on.
 
 use bruit_tests::{
-    FrameKind, Mesh, Node, Options, command,
+    FrameKind, Mesh, Node, Options, accept_alone, command,
     command::{asked, bruit_with, said},
     copies::{copying, destroy},
     messages::numbers,
@@ -361,6 +361,7 @@ fn cancel_takes_the_routed_copies_and_nothing_else_in_their_topics() {
 
 #[test]
 fn a_new_node_routes_what_it_has_taken_before_it_found_its_mesh_and_only_then_retires() {
+    accept_alone();
     let seed = Node::start();
     said(&seed, &["channel", "create", "billing", "c"]);
     route(&seed, &["add", "events", "billing"]);

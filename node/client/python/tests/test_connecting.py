@@ -151,7 +151,7 @@ def test_a_discovered_node_may_have_the_certificate_of_the_service(programs: Pro
     first = programs.start(*serve, "--data-path=first")
     programs.wait_for("}\n")
     addresses = json.loads(re.findall(r'\{".*\}', programs.log())[0])
-    programs.start(*serve, "--data-path=second", f"--join={addresses['gossip']}")
+    programs.start(*serve, "--data-path=second", f"--join={addresses['gossip']}", "--when-alone=accept")
 
     client = bruit.Client("https://" + addresses["https"].replace("127.0.0.1", "localhost"), ca_file=cert, timeout=60)
     until(lambda: client.publish("orders", "a") and client._transport().nodes.named)
