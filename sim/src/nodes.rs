@@ -121,6 +121,10 @@ fn config(plan: &Plan, at: usize, name: &str) -> Config {
         Joining::Halves => format!("node{half}"),
     };
     config.mesh.join = Endpoint::new(&seed, GOSSIP_PORT).into_iter().collect();
+    if at >= plan.nodes.members {
+        // The stranger is to take a message, although it never reaches the mesh that it was told to join.
+        config.copies.when_alone = WhenAlone::Accept;
+    }
     match plan.nodes.stranger.filter(|_| at >= plan.nodes.members) {
         None => {}
         Some(Stranger::OtherSecret) => config.mesh.secret = Some(Secret::new([2; 32])),

@@ -1,5 +1,5 @@
 //! I18: whatever the disk does, a publish is answered within a second, even if with an error. Only a slow disk, or
-//! a node that is down, is an excuse.
+//! a node that is down, is an excuse. Under `--when-alone wait`, so is a replica that may be out of reach.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
         for (at, op, waited) in life.silences.iter().filter(|(.., waited)| *waited >= ANSWERED_WITHIN) {
             let process = ledger.ops.get(op).map(|operation| operation.incarnation);
             let down = life.downs.iter().any(|(when, ended, _)| Some(*ended) == process && when <= at);
-            if !down && !was_slow(life, at.saturating_sub(*waited), *at) {
+            let from = at.saturating_sub(*waited);
+            if !down && !was_slow(life, from, *at) && !may_wait_for_replica(ledger, node, from, *at) {
                 let text =
                     format!("node{node} left a publish without any answer until {at:?}, for {waited:?}");
                 findings.push(Finding::new("I18", text));
@@ -22,6 +23,20 @@ pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// How long a node may take to use a replica again that was out of reach.
+const RECONNECTING: Duration = Duration::from_secs(5);
+
+fn may_wait_for_replica(ledger: &Ledger<'_>, node: usize, from: Duration, until: Duration) -> bool {
+    let (nodes, from) = (&ledger.plan.nodes, from.saturating_sub(RECONNECTING));
+    let is_hindered = |life: &Life| {
+        let was_full = life.disk_full.iter().any(|(at, _, is_full)| *is_full && *at <= until);
+        let has_started = life.ups.iter().any(|up| from < *up && *up <= until);
+        has_started || !life.ran(until) || !life.lived(from, until) || was_slow(life, from, until) || was_full
+    };
+    let mut others = (0..nodes.members).filter(|other| *other != node).map(|other| &ledger.lives[other]);
+    !nodes.refuses_alone && nodes.members > 1 && (ledger.was_cut(from, until) || others.any(is_hindered))
 }
 
 /// How long the slowest operation of a disk takes. One that has begun is not quicker when the disk is.
@@ -62,6 +77,19 @@ mod tests {
         let slow_once = [Event::DiskSlow(true), Event::DiskSlow(false)];
         assert_eq!(silent_after(&slow_once, 1_000, 1_000), [""; 0]);
         assert_eq!(silent_after(&slow_once, 5_000, 1_000), ["I18"]);
+    }
+
+    #[test]
+    fn a_replica_that_is_down_is_an_excuse_only_where_publishes_wait() {
+        for (refuses_alone, found) in [(false, 0), (true, 1)] {
+            let mut scene = Scene::new();
+            scene.plan.nodes.refuses_alone = refuses_alone;
+            let op = scene.publish(1, crate::check::scene::ORDERS, &[1]);
+            scene.down(0, Down::Power);
+            scene.wait(1_000);
+            scene.event(1, Event::Silence(op, Duration::from_secs(1)));
+            assert_eq!(scene.found(check).len(), found);
+        }
     }
 
     #[test]
