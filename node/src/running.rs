@@ -291,8 +291,6 @@ pub(crate) async fn start(
     let config = Arc::new(config);
     let watch =
         Watch::start(&env, &config, &broker, &mesh, &replication, &deliveries.pushes, exiting.clone());
-    deliveries.pulls.observe(watch.callers.observer());
-    watch.measure_relays(&deliveries.relays);
     let figures = NodeParts {
         started: env.wall.now(),
         started_at: Instant::now(),
@@ -378,6 +376,8 @@ fn start_upkeep(
     (host, http_port): (&str, u16),
     exiting: &Exiting,
 ) {
+    node.pulls.observe(node.watch.callers.observer());
+    node.watch.measure_relays(&node.relays);
     // Not before recovery, which removes unfinished files: the issuer's keys are saved through one.
     if let Some(auth) = &node.auth {
         let clock = node.broker.clock().clone();

@@ -102,8 +102,7 @@ impl HomeTerms {
         self.hear_of(&topic, least).await;
         self.pass_on_unwanted(&topic, from).await;
         let term = own_term(node, &topic).ok_or("it is moving to another node")?;
-        let mut mandate = self.tenure.mandate.subscribe();
-        if timeout(NEWS_WAIT, mandate.wait_for(|it| it.covers(&topic, term))).await.is_err() {
+        if timeout(NEWS_WAIT, self.tenure.mandate.until_covered(&topic, term)).await.is_err() {
             return Err(self.outvoted());
         }
         if let Some(home_term) =
@@ -127,7 +126,7 @@ impl HomeTerms {
     pub(crate) fn lasting_refusal(&self, topic: &TopicName) -> Option<String> {
         let has_lasted = self.tenure.outvoted_since.lock().is_some_and(|since| since.elapsed() >= HOME_WAIT);
         let term = has_lasted.then(|| own_term(&self.node, topic)).flatten()?;
-        let is_covered = self.tenure.mandate.borrow().covers(topic, term);
+        let is_covered = self.tenure.mandate.get().covers(topic, term);
         (!is_covered).then(|| format!("the topic {topic} takes no publishes now: {}", self.outvoted()))
     }
 
@@ -232,7 +231,7 @@ impl HomeTerms {
 
         let _staging = self.staging.lock();
         let has_mandate =
-            home_term.term.is_none_or(|term| self.tenure.mandate.borrow().covers(&home_term.topic, term));
+            home_term.term.is_none_or(|term| self.tenure.mandate.get().covers(&home_term.topic, term));
         if !has_mandate || !home_term.is_current(node) {
             return Err(NotStaged::Elsewhere(None));
         }

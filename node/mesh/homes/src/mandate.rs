@@ -12,7 +12,7 @@ use bruit_wire::TopicName;
 use parking_lot::Mutex;
 use tokio::{
     select,
-    sync::watch,
+    sync::Notify,
     time::{Instant, sleep, timeout},
 };
 
@@ -54,9 +54,36 @@ impl Mandate {
     }
 }
 
+/// The mandate of now.
+pub(crate) struct CurrentMandate {
+    value: Mutex<Mandate>,
+    changed: Notify,
+}
+
+impl CurrentMandate {
+    pub(crate) fn get(&self) -> Mandate {
+        self.value.lock().clone()
+    }
+
+    fn set(&self, next: Mandate) {
+        *self.value.lock() = next;
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) async fn until_covered(&self, topic: &TopicName, term: u64) {
+        loop {
+            let changed = self.changed.notified();
+            if self.get().covers(topic, term) {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
 /// What [`tend`] has decided.
 pub(crate) struct Tenure {
-    pub(crate) mandate: watch::Sender<Mandate>,
+    pub(crate) mandate: CurrentMandate,
     /// Since when that has not covered all terms of this node.
     pub(crate) outvoted_since: Mutex<Option<Instant>>,
 }
@@ -64,7 +91,10 @@ pub(crate) struct Tenure {
 impl Tenure {
     pub(crate) fn new(node: &Node) -> Self {
         Self {
-            mandate: watch::Sender::new(Mandate::TermsOf(node.mesh.view())),
+            mandate: CurrentMandate {
+                value: Mandate::TermsOf(node.mesh.view()).into(),
+                changed: Notify::new(),
+            },
             outvoted_since: Mutex::default(),
         }
     }
@@ -73,7 +103,7 @@ impl Tenure {
 pub(crate) async fn tend(node: Arc<Node>, tenure: Arc<Tenure>) {
     let (node, mandate) = (&node, &tenure.mandate);
     if votes::is_waived(node) {
-        mandate.send_replace(Mandate::All);
+        mandate.set(Mandate::All);
         return;
     }
     // The last view with a majority, and the voters that were absent when the mandate was last decided.
@@ -82,17 +112,17 @@ pub(crate) async fn tend(node: Arc<Node>, tenure: Arc<Tenure>) {
         // Read the count before the view, so that no newer view is missed.
         let (shown, view, voters) = (node.mesh.views_shown(), node.mesh.view(), votes::voters(node));
         let is_decided = decided_for.as_ref() == Some(&voters.absent);
-        if is_decided && matches!(*mandate.borrow(), Mandate::All) {
+        if is_decided && matches!(mandate.get(), Mandate::All) {
             established = view;
         } else {
             let claims = own_claims(node, &view);
             let review =
                 Review { node, mandate, voters: &voters, claims: &claims, established: &established };
-            if !is_decided || !mandate.borrow().covers_all(&claims) {
+            if !is_decided || !mandate.get().covers_all(&claims) {
                 let changed = node.until_view(|_| votes::voters(node).absent != voters.absent);
                 select! {
                     biased;
-                    next = review.run() => drop(mandate.send_replace(next)),
+                    next = review.run() => mandate.set(next),
                     () = changed => {
                         decided_for = None;
                         continue;
@@ -100,14 +130,14 @@ pub(crate) async fn tend(node: Arc<Node>, tenure: Arc<Tenure>) {
                 }
                 decided_for = Some(voters.absent.clone());
             }
-            let is_outvoted = !mandate.borrow().covers_all(&claims) && node.mesh.has_started();
+            let is_outvoted = !mandate.get().covers_all(&claims) && node.mesh.has_started();
             note_outcome(&tenure, is_outvoted);
-            if matches!(*mandate.borrow(), Mandate::All) {
+            if matches!(mandate.get(), Mandate::All) {
                 established = view;
             }
         }
 
-        if voters.absent.is_empty() && matches!(*mandate.borrow(), Mandate::All) {
+        if voters.absent.is_empty() && matches!(mandate.get(), Mandate::All) {
             node.mesh.view_after(shown).await;
         } else {
             let _ = timeout(RECHECK, node.mesh.view_after(shown)).await;
@@ -137,7 +167,7 @@ fn own_claims(node: &Node, view: &View) -> Vec<Claim> {
 /// One decision about the mandate.
 struct Review<'a> {
     node: &'a Arc<Node>,
-    mandate: &'a watch::Sender<Mandate>,
+    mandate: &'a CurrentMandate,
     voters: &'a Voters,
     claims: &'a [Claim],
     established: &'a Arc<View>,
@@ -147,7 +177,7 @@ impl Review<'_> {
     /// Narrow the mandate at once as far as there is doubt, and return the one that holds after that is cleared up.
     async fn run(&self) -> Mandate {
         let Self { node, mandate, voters, claims, .. } = *self;
-        let had_all = mandate.borrow().covers_all(claims);
+        let had_all = mandate.get().covers_all(claims);
         if had_all && voters.absent.is_empty() {
             return Mandate::All;
         }
@@ -159,15 +189,15 @@ impl Review<'_> {
         let is_alive = |it: &NodeId| view.member(*it).is_some_and(|it| it.state == MemberState::Alive);
         let narrow = Mandate::TermsOf(Arc::clone(self.established));
         if !holders.iter().all(is_alive) {
-            mandate.send_replace(Mandate::None);
+            mandate.set(Mandate::None);
         } else if had_all {
-            mandate.send_replace(narrow.clone());
+            mandate.set(narrow.clone());
             if narrow.covers_all(claims) {
                 let are_all = |agreed: &BTreeSet<NodeId>| *agreed == holders;
                 if are_all(&votes::poll(node, &holders, claims, HOLDER_PATIENCE, are_all).await) {
                     return narrow;
                 }
-                mandate.send_replace(Mandate::None);
+                mandate.set(Mandate::None);
             }
         }
 
