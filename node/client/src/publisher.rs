@@ -14,7 +14,7 @@ use bruit_wire::{
 use tokio::{
     select,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use crate::{
@@ -205,7 +205,7 @@ impl Task {
                 // With nobody else to go to, a silent node still must not keep a publish for ever.
                 () = sleep_until(since + nodes.patience()), if !self.open.is_empty() => {
                     // One that is ready waits for a replica. It has stored the messages, so the caller's retry would repeat them.
-                    if nodes.is_ready(node).await {
+                    if timeout(nodes.patience() / 4, nodes.is_ready(node)).await == Ok(true) {
                         owed_since = None;
                         continue;
                     }

@@ -29,7 +29,12 @@ class Connections:
         self._is_sweeping = False
 
     def exchange(
-        self, node: Address, tls: ssl.SSLContext | None, request: bytes, timeout: float, overtime: Overtime | None = None
+        self,
+        node: Address,
+        tls: ssl.SSLContext | None,
+        request: bytes,
+        timeout: float,
+        overtime: Overtime | None = None,
     ) -> Reply:
         began = now()
         connection = self._take((node, tls)) or Connection(_open(node, tls, began + timeout))

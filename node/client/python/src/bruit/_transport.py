@@ -121,7 +121,9 @@ class Transport:
             raise UnavailableError(why)
         return interpret(node, request, reply)
 
-    def _exchange(self, node: Address, request: Request, token: str, timeout: float, overtime: Overtime | None) -> Reply:
+    def _exchange(
+        self, node: Address, request: Request, token: str, timeout: float, overtime: Overtime | None
+    ) -> Reply:
         headers = {"Host": node.authority, "User-Agent": "bruit-python", "Bruit-Client": self.name, **request.headers}
         if token:
             self._check_way_of_token(node)
