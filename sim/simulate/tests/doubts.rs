@@ -90,6 +90,25 @@ impl User {
     }
 }
 
+thread_local! {
+    static ACCEPTS_ALONE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Give the nodes of the running test `when_alone = 'accept'`. It is for stories of messages that a node takes while it is cut off.
+pub(crate) fn accept_alone() {
+    ACCEPTS_ALONE.set(true);
+}
+
+pub(crate) fn with_choice_when_alone(plan: &str) -> String {
+    // TOML cannot add to an inline table.
+    let plan = plan.replace("settings = {  }", "");
+    match (ACCEPTS_ALONE.get(), plan.contains("settings = {")) {
+        (false, _) => plan,
+        (true, true) => plan.replace("settings = {", "settings = { when_alone = 'accept',"),
+        (true, false) => format!("settings.when_alone = 'accept'\n{plan}"),
+    }
+}
+
 /// Run a story of at most 90 seconds.
 pub(crate) fn story(name: &str, nodes: usize, faults: &[&str], tell: impl AsyncFn(&User) + Copy + 'static) {
     story_with("", name, nodes, faults, tell);
@@ -122,7 +141,7 @@ pub(crate) fn story_of_plan(
     tell: impl AsyncFn(&User) + Copy + 'static,
 ) {
     let path = format!("{}/doubts-{name}.toml", env!("CARGO_TARGET_TMPDIR"));
-    std::fs::write(&path, plan).unwrap();
+    std::fs::write(&path, with_choice_when_alone(plan)).unwrap();
 
     simulate_adjusted(path.as_ref(), adjust, 1, move |mesh: Mesh| async move {
         let has_ended = Rc::new(Cell::new(false));
@@ -169,6 +188,7 @@ fn a_restart_delivers_nothing_that_has_expired_meanwhile() {
 
 #[test]
 fn a_node_beyond_a_partition_drops_nothing_and_says_so() {
+    accept_alone();
     story("partition", 3, &["5s partition n1 from n2,n3 for 40s"], async |user| {
         user.set("n1", "expire", "25s").await;
         user.set("n1", "max-depth", "3+drop").await;
@@ -185,6 +205,7 @@ fn a_node_beyond_a_partition_drops_nothing_and_says_so() {
 #[test]
 #[ignore = "long: tests/run all runs it"]
 fn what_a_node_drops_before_it_knows_that_it_is_cut_off_comes_back_if_the_policy_was_relaxed() {
+    accept_alone();
     const UNSET: &str = "POST /policies/unset?pattern=t/c&key=";
     for partition in ["10s partition n1 from n2,n3 for 6s", "10s partition n1 from n2,n3 for 50s"] {
         story("relaxed", 3, &[partition], async |user| {
@@ -238,6 +259,7 @@ fn nothing_comes_back_by_a_policy_that_is_in_time_or_stricter() {
 
 #[test]
 fn the_survivor_of_two_delivers_and_expires_again_once_the_other_is_forgotten() {
+    accept_alone();
     story("survivor", 2, &["5s kill n2 for 80s"], async |user| {
         let other = user.ask("n2", "GET /mesh/queues", "").await["node"].as_str().unwrap().to_owned();
         user.set("n1", "expire", "5s").await;

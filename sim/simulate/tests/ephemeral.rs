@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::doubts::{User, story, story_of_plan, story_with};
+use crate::doubts::{User, accept_alone, story, story_of_plan, story_with};
 
 /// One with a durable channel, one with no other channel, and one in memory.
 const TOPICS: [&str; 3] = ["t", "bare", IN_MEMORY];
@@ -148,6 +148,7 @@ fn the_first_messages_of_a_new_or_restarted_host_come() {
 
 #[test]
 fn what_is_published_beyond_a_partition_comes_after_it() {
+    accept_alone();
     for fault in
         ["n3 from n1,n2 for 10s", "n3 from n1,n2 for 60s", "n1 from n2,n3 for 60s", "n3 to n1 for 60s"]
     {

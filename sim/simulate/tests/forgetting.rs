@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-use crate::doubts::{User, story_of_plan};
+use crate::doubts::{User, accept_alone, story_of_plan};
 
 const SHORT: &str = "forget_after = '30s'";
 
@@ -108,6 +108,7 @@ fn the_smaller_side_of_a_long_partition_forgets_and_deletes_nothing_and_comes_ba
 
 #[test]
 fn a_forgotten_host_returns_with_its_messages_and_is_awaited_again() {
+    accept_alone();
     let faults = ["10s partition n4 for 20s", "25s power-off n4 for 50s", "100s power-off n4 for 200s"];
     story("return", 125, SHORT, &faults, async |user| {
         let consumer = user.start_consumer("n1", "c", 9).await;

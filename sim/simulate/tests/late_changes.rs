@@ -1,6 +1,6 @@
 //! A change that a node hears of late counts from when it was made, whatever the clocks say. Each test is a story with fixed times.
 
-use crate::doubts::{User, story};
+use crate::doubts::{User, accept_alone, story};
 
 const PARTITION: &str = "10s partition n1 from n2,n3 for 25s";
 
@@ -66,6 +66,7 @@ fn a_late_filter_repeats_nothing_that_was_acknowledged() {
 
 #[test]
 fn a_clock_that_was_fast_for_a_moment_does_no_harm_later() {
+    accept_alone();
     story("was-fast", 3, &["5800ms clock n2 by 1h for 1s", PARTITION], async |user| {
         user.miss_changes().await;
         assert_eq!(user.at(60).await.work().await, "bb");
@@ -75,6 +76,7 @@ fn a_clock_that_was_fast_for_a_moment_does_no_harm_later() {
 
 #[test]
 fn changes_by_a_fast_clock_count_from_when_they_were_made() {
+    accept_alone();
     story("is-fast", 2, &["1s clock n2 by 20s", "10s partition n1 from n2 for 25s"], async |user| {
         user.miss_changes().await;
         assert_eq!(user.at(60).await.work().await, "bb");
@@ -83,6 +85,7 @@ fn changes_by_a_fast_clock_count_from_when_they_were_made() {
 
 #[test]
 fn what_an_outdated_filter_has_dropped_outlasts_a_crash() {
+    accept_alone();
     story("crash", 3, &[PARTITION, "20s kill n1 for 2s"], async |user| {
         user.miss_changes().await;
         assert_eq!(user.at(60).await.work().await, "bb");
@@ -91,6 +94,7 @@ fn what_an_outdated_filter_has_dropped_outlasts_a_crash() {
 
 #[test]
 fn a_change_whose_age_nobody_knows_counts_from_the_last_contact() {
+    accept_alone();
     story("undated", 3, &["9900ms clock n2 by 20s", PARTITION, "20s kill n2 for 2s"], async |user| {
         user.miss_changes().await;
         assert_eq!(user.at(60).await.work().await, "bbb");
@@ -99,6 +103,7 @@ fn a_change_whose_age_nobody_knows_counts_from_the_last_contact() {
 
 #[test]
 fn a_filter_that_both_sides_widen_counts_from_the_earlier_change() {
+    accept_alone();
     story("both", 3, &[PARTITION], async |user| {
         user.miss_changes().await;
         user.at(25).await.only("n1", "a,b").await;

@@ -1,7 +1,7 @@
 //! A channel that a host creates before it reaches its mesh gets what was published since, but no cancelled job. Each test is a
 //! story with fixed times.
 
-use crate::doubts::{User, story};
+use crate::doubts::{User, accept_alone, story};
 
 const CUT_OFF: &str = "30s partition n3 for 25s";
 const NEW: &str = "30200ms add n3";
@@ -100,6 +100,7 @@ fn a_node_that_has_retired_before_the_request_owes_nothing() {
 
 #[test]
 fn late_routes_and_filters_and_the_policy_start_leave_cancelled_jobs_out() {
+    accept_alone();
     story("late-cancelled", 3, &["10s partition n1 for 25s"], async |user| {
         user.set("n1", "only", "body+%3D+other").await;
         user.post("n1", "/topic/create?topic=source").await;

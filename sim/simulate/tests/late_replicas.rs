@@ -4,7 +4,7 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 use bruit_simulate::{Mesh, simulate};
 
-use crate::doubts::User;
+use crate::doubts::{User, accept_alone, with_choice_when_alone};
 
 /// The messages of a backlog, and its bytes.
 const COUNT: u64 = 400;
@@ -18,7 +18,7 @@ fn story(name: &str, lines: &[&str], tell: impl AsyncFn(&User, &Mesh) + Copy + '
     let path = format!("{}/late-replicas-{name}.toml", env!("CARGO_TARGET_TMPDIR"));
     let plan = "length = '50s'\nnodes = { a = ['n1', 'n3'], b = ['n2'] }\ntopics.other = {}\n\
                 producers.other = { topic = 'other', rate = '2/s', at = 'n1' }";
-    std::fs::write(&path, format!("{plan}\n{}", lines.join("\n"))).unwrap();
+    std::fs::write(&path, with_choice_when_alone(&format!("{plan}\n{}", lines.join("\n")))).unwrap();
 
     simulate(path, 1, move |mesh: Mesh| async move {
         let has_ended = Rc::new(Cell::new(false));
@@ -200,6 +200,7 @@ fn a_publisher_does_not_wait_for_a_replicas_slow_link_if_another_node_is_quicker
 
 #[test]
 fn a_large_message_on_a_thin_line_does_not_put_the_backlog_at_risk() {
+    accept_alone();
     story("risk", &[THIN], async |user, _| {
         user.ask("n1", "POST /mpub?topic=t", &"x\n".repeat(1000)).await;
         user.at(5).await.ask("n1", "POST /pub?topic=t", &"x".repeat(900_000)).await;
@@ -210,6 +211,7 @@ fn a_large_message_on_a_thin_line_does_not_put_the_backlog_at_risk() {
 
 #[test]
 fn a_burst_on_a_thin_line_is_at_risk_until_it_has_crossed_and_is_not_sent_twice() {
+    accept_alone();
     for transport in TRANSPORTS {
         story("burst", &[THIN, transport], async |user, mesh| {
             for _ in 0..15 {
@@ -230,6 +232,7 @@ const OVERLOAD: &str = "settle = '5m'\nhosts.n1.link_rate = '128kbit/s'\ntopics.
 
 #[test]
 fn an_overloaded_line_carries_one_copy_and_the_deliveries() {
+    accept_alone();
     for transport in TRANSPORTS {
         story("overload", &[OVERLOAD, transport, "expect.longest_wait = '140s'"], async |user, mesh| {
             let sent = || ["n2", "n3"].map(|node| mesh.bytes_sent("n1", node));
@@ -248,6 +251,7 @@ const OUTAGE: &str = "faults = ['2s partition n1 from n2,n3 for 10s']";
 
 #[test]
 fn replicas_catch_up_one_at_a_time_and_behind_new_publishes() {
+    accept_alone();
     story("turns", &[THIN, OUTAGE, "settings.copies = 3"], async |user, mesh| {
         fill(user.at(8).await).await;
         let lone = figure(user.at(20).await, "lone_oks").await;
@@ -260,6 +264,7 @@ fn replicas_catch_up_one_at_a_time_and_behind_new_publishes() {
 
 #[test]
 fn a_backlog_that_is_being_consumed_elsewhere_is_not_copied_as_well() {
+    accept_alone();
     story("consumed", &[THIN, OUTAGE], async |user, mesh| {
         fill(user.at(8).await).await;
         fill(user).await;

@@ -1,6 +1,6 @@
 //! What a node takes while it is out of touch still takes the routes that it has missed. Each test is a story with fixed times.
 
-use crate::doubts::{User, story};
+use crate::doubts::{User, accept_alone, story};
 
 const PARTITION: &str = "5s partition n1 from n2,n3 for 30s";
 
@@ -31,6 +31,7 @@ impl User {
 
 #[test]
 fn a_topic_that_only_routes_makes_up_for_the_missed_route_and_for_nothing_else() {
+    accept_alone();
     story("exchange", 3, &[PARTITION, "22s kill n1 for 2s"], async |user| {
         user.post("n1", "/routes/add?source=source&target=known").await;
         user.post("n1", "/policies/set?pattern=source&key=store&value=off").await;
@@ -50,6 +51,7 @@ fn a_topic_that_only_routes_makes_up_for_the_missed_route_and_for_nothing_else()
 
 #[test]
 fn a_route_that_is_added_as_the_partition_begins_is_made_up_for() {
+    accept_alone();
     story("unnoticed", 3, &[PARTITION], async |user| {
         user.post("n1", "/policies/set?pattern=source&key=store&value=off").await;
         user.at(5).await.add_route().await;
@@ -60,6 +62,7 @@ fn a_route_that_is_added_as_the_partition_begins_is_made_up_for() {
 
 #[test]
 fn what_a_full_target_cannot_take_yet_outlasts_a_crash() {
+    accept_alone();
     story("full", 3, &[PARTITION, "55s kill n1 for 2s"], async |user| {
         user.post("n1", "/policies/set?pattern=t/c&key=max-depth&value=1+refuse").await;
         user.post("n1", "/policies/set?pattern=t&key=home&value=one").await;
@@ -87,6 +90,7 @@ fn a_route_that_comes_in_time_takes_nothing_from_before_although_a_member_is_dow
 
 #[test]
 fn a_route_that_both_sides_add_is_made_up_for_after_a_restart_and_with_a_fast_clock() {
+    accept_alone();
     for clock in ["1s clock n1 by 1ms", "1s clock n1 by 1h"] {
         story("both-add", 3, &["10s partition n1 for 40s", "35s kill n1 for 2s", clock], async |user| {
             user.at(15).await.add_route().await;

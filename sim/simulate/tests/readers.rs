@@ -8,7 +8,7 @@ use std::{
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::doubts::{User, story};
+use crate::doubts::{User, accept_alone, story};
 
 const MESSAGES: usize = 100;
 static HAS_PASSED_GAP: AtomicBool = AtomicBool::new(false);
@@ -35,6 +35,7 @@ async fn read(user: &User) {
 
 #[test]
 fn nothing_is_gone_because_an_owner_is_cut_off_again_before_its_replica_has_caught_up() {
+    accept_alone();
     // The second partition has to hit a short moment, which any change to the node can move.
     let has_hit = (9_600..12_000).step_by(50).any(|again| {
         let again = format!("{again}ms partition n1 for 20s");

@@ -1,6 +1,6 @@
 //! A node that has just restarted, or whose disk is full, does not stand in the way of those that work.
 
-use crate::doubts::{User, story_with};
+use crate::doubts::{User, accept_alone, story_with};
 
 /// A segment is allocated whole, so only small ones feel a full disk soon.
 const SMALL_SEGMENTS: &str = "copies = 3, segment_size = '64KiB', min_free_disk = '256KiB'";
@@ -65,6 +65,7 @@ fn a_replica_that_has_taken_over_with_a_full_disk_does_not_interrupt_one_that_ha
 
 #[test]
 fn what_only_a_replica_with_a_full_disk_has_is_delivered() {
+    accept_alone();
     for (full, roomy) in FULL_AND_ROOMY {
         let fill = format!("5s fill-disk {full} for 83s with room=0");
         let faults = [&fill, "10s restart n1 for 75s", &format!("2s restart {roomy} for 9s")];

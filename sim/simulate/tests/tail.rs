@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use tokio::join;
 
-use crate::doubts::{User, story};
+use crate::doubts::{User, accept_alone, story};
 
 /// The parameter `last` of the command, and of the page after a quiet time.
 const COMMAND: usize = 0;
@@ -35,6 +35,7 @@ async fn clean_up(user: &User) {
 
 #[test]
 fn a_tail_shows_the_batches_of_new_and_restarted_hosts_and_those_of_a_partition() {
+    accept_alone();
     story("tail", 3, &["5s add n3", "10s restart n2 for 2s", "18s partition n2 for 55s"], async |user| {
         let publishing = async {
             publish(user.at(4).await, "n2", 0..20).await;

@@ -2,7 +2,7 @@
 
 use bruit_chaos::Plan;
 
-use crate::doubts::{User, story_of_plan};
+use crate::doubts::{User, accept_alone, story_of_plan};
 
 fn story(name: &str, seconds: u64, faults: &[&str], tell: impl AsyncFn(&User) + Copy + 'static) {
     let mesh = "settings = { hold_copies = false, n1.hold_copies = true, n2.hold_copies = true }\n\
@@ -26,20 +26,14 @@ async fn finish_all(user: &User) {
 }
 
 impl User {
-    /// Have the topic `source` store nothing, except for a node that is awaited.
+    /// Have the topic `source` only route its messages.
     pub(crate) async fn only_route(&self) {
         self.post("n1", "/routes/add?source=source&target=known").await;
         self.post("n1", "/policies/set?pattern=source&key=store&value=off").await;
     }
 
     pub(crate) async fn is_anybody_awaited(&self) -> bool {
-        let stored = async || {
-            let stats = self.ask("n1", "GET /stats?format=json&topic=source", "").await;
-            stats["topics"][0]["message_count"].as_u64().unwrap_or(0)
-        };
-        let before = stored().await;
-        self.send("probe").await;
-        stored().await > before
+        self.ask("n1", "GET /mesh/stats", "").await["awaits_absent"] == true
     }
 }
 
@@ -112,6 +106,7 @@ fn a_host_that_has_once_retired_is_awaited_like_any_other() {
 
 #[test]
 fn with_uncopied_messages_it_stays_listed_and_nothing_counts_as_lost() {
+    accept_alone();
     let faults = ["5s throttle n3 to 500kbit/s for 20s", "20s partition n3 from n1,n2 for 55s"];
     story("uncopied", 90, &faults, async |user| {
         user.at(3).await.ask("n3", "POST /pub?topic=t", "copied").await;

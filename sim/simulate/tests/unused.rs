@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    doubts::{User, story_of_plan},
+    doubts::{User, accept_alone, story_of_plan},
     sqs,
 };
 
@@ -295,6 +295,7 @@ fn a_host_that_returns_gets_a_new_channel_and_is_told_of_the_gap() {
 
 #[test]
 fn a_connected_consumer_of_a_returning_host_keeps_its_backlog_unless_an_operator_has_deleted_it() {
+    accept_alone();
     for is_by_operator in [false, true] {
         story("cut", 125, "", &["25s partition n3 from n1,n2 for 50s"], async move |user| {
             user.set_unused("20s").await;

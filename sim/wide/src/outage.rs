@@ -11,7 +11,7 @@ pub(crate) fn draw(seed: u64) -> String {
     }));
     format!(
         "seed = {seed}\nlength = '70s'\nfaults = [\n    '0s kill t/c for 1h',\n{faults}]\nsettle = '10m'\naudit = true\n\
-         nodes = {{ a = 2, b = 1 }}\nsettings.warn_after = '10s'\ntopics.t.channels = ['c']\n\
+         nodes = {{ a = 2, b = 1 }}\nsettings.warn_after = '10s'\nsettings.when_alone = 'accept'\ntopics.t.channels = ['c']\n\
          producers.p = {{ topic = 't', rate = '1/s' }}\nconsumers.c.channel = 't/c'\n"
     )
 }

@@ -105,6 +105,7 @@ impl MeshHandle {
     }
 
     pub fn stats(&self) -> MeshReport {
-        self.core.report(self.trunks.open.load(Relaxed))
+        let awaits_absent = self.changes.is_anybody_silent.load(Relaxed);
+        MeshReport { awaits_absent, ..self.core.report(self.trunks.open.load(Relaxed)) }
     }
 }

@@ -35,6 +35,8 @@ pub struct MeshReport {
     /// How late this node, or most of its peers, have lately been.
     #[doc(hidden)]
     pub slowness_ms: u64,
+    /// Whether it keeps finished messages for the channels and routes of a node that is out of reach.
+    pub(crate) awaits_absent: bool,
     /// QUIC handshakes that failed, in either direction.
     pub(crate) handshakes_failed: u64,
     /// Streams opened by other clusters.
