@@ -24,10 +24,10 @@ fn holders(copies: &Value) -> Vec<String> {
 fn an_owner_does_not_try_node_after_node_while_they_are_overloaded() {
     story("search-overload", "5s slow-cpu b to 0.03% for 10s", async |user| {
         let mut tried = BTreeSet::new();
-        for second in 5..11 {
+        for second in 5..9 {
             tried.extend(holders(&copies(user, second).await));
         }
-        assert!((2..=8).contains(&tried.len()), "{tried:?}");
+        assert!((2..=7).contains(&tried.len()), "{tried:?}");
 
         let after = copies(user, 28).await;
         assert!(holders(&after).len() == 1 && after["at_risk"] == 0, "{after}");

@@ -57,10 +57,17 @@ mod tests {
         history::{Down, Event},
     };
 
+    /// Publishes may wait for a replica that has only just started.
+    fn settled_scene() -> Scene {
+        let mut scene = Scene::new();
+        scene.wait(10_000);
+        scene
+    }
+
     #[test]
     fn a_publisher_that_is_kept_waiting_is_found_unless_there_is_an_excuse() {
         let silent_after = |events: &[Event], then: u64, waited: u64| {
-            let mut scene = Scene::new();
+            let mut scene = settled_scene();
             let op = scene.publish(1, crate::check::scene::ORDERS, &[1]);
             for event in events {
                 scene.event(1, event.clone());
@@ -82,7 +89,7 @@ mod tests {
     #[test]
     fn a_replica_that_is_down_is_an_excuse_only_where_publishes_wait() {
         for (refuses_alone, found) in [(false, 0), (true, 1)] {
-            let mut scene = Scene::new();
+            let mut scene = settled_scene();
             scene.plan.nodes.refuses_alone = refuses_alone;
             let op = scene.publish(1, crate::check::scene::ORDERS, &[1]);
             scene.down(0, Down::Power);
@@ -94,7 +101,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_stopping_has_no_excuse() {
-        let mut scene = Scene::new();
+        let mut scene = settled_scene();
         let op = scene.publish(1, crate::check::scene::ORDERS, &[1]);
         scene.wait(1_000);
         scene.event(1, Event::Silence(op, Duration::from_secs(1)));
