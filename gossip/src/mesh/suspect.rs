@@ -6,6 +6,8 @@
 //! no answer. Only an accuser may declare the suspect dead: the sooner the more others accuse it, and not if it
 //! has answered in the meantime. A node whose timers are served late adds the lost time to those by which it
 //! judges others: it must not count time in which it did not run.
+//!
+//! News of a refutation can miss a node, and nothing else compares suspicions. So a node also looks at those that have lasted.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -32,6 +34,10 @@ const MANY: usize = 8;
 const MANY_IN_A_ROW: u32 = 2;
 const MORE_LOOKS: u32 = 4;
 const MORE_LOOKS_MAX: u32 = 16;
+/// A suspicion has lasted once it is this many times as old as a confirmed one gets. With each probe, a node looks at up to
+/// `LASTING_LOOKS` such suspects.
+const LASTING: u32 = 2;
+const LASTING_LOOKS: usize = 8;
 /// After how many silent periods a node doubts itself.
 const SILENCE: u32 = 4;
 /// How many times the tolerance for late timers may double.
@@ -89,6 +95,7 @@ impl Mesh {
             self.refuse_foca(&error);
         }
         self.settle(now);
+        self.look_at_lasting_suspects(now);
         // If many members have died at once, one probe at a time would take minutes to find them all.
         if self.have_many_died() && self.health.score() <= 1 {
             // Ask a member that should answer, so that this node does not blame itself for the silence of the
@@ -102,6 +109,22 @@ impl Mesh {
                     self.look_at(now, &peer);
                 }
             }
+        }
+    }
+
+    /// Have each suspicion end that no verdict has: the suspect refutes it, or this node becomes its accuser.
+    fn look_at_lasting_suspects(&mut self, now: Now) {
+        if self.roster.suspects() == 0 {
+            return;
+        }
+        let limit = self.pace.suspicion_min(self.roster.nodes()) * LASTING + self.slowness;
+        let lasting = self.roster.active().filter(|entry| {
+            entry.state == State::Suspect
+                && entry.age(now) >= limit
+                && !self.looks.contains_key(&entry.peer.gossip)
+        });
+        for peer in Vec::from_iter(lasting.map(|entry| entry.peer).take(LASTING_LOOKS)) {
+            self.look_at(now, &peer);
         }
     }
 

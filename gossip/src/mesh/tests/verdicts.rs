@@ -104,3 +104,23 @@ fn a_roll_call_counts_only_responses_to_itself() {
     net.run(ms(10));
     assert_eq!(present(&mut net), [true, true, false]);
 }
+
+#[test]
+fn a_suspicion_ends_although_its_refutation_has_passed_by() {
+    let mut net = Net::of(60);
+    let suspects = Vec::from_iter((1..=6).map(|node| net.node(node).me));
+    // As if the news came late, and this node was not among the few that look at once.
+    let now = net.clock();
+    let mesh = net.node(0);
+    let late = suspects
+        .iter()
+        .map(|peer| foca::Member::new(*peer, mesh.roster.exactly(peer).unwrap().incarnation, State::Suspect));
+    mesh.apply_updates(now, late.collect(), false);
+    mesh.outputs.clear();
+    suspects.iter().for_each(|peer| mesh.close_case(peer.gossip, false));
+    assert_eq!(net.in_state(0, MemberState::Suspect).len(), 6);
+
+    net.run(ms(6_000));
+    assert_eq!(net.alive(0).len(), 60);
+    assert!(!net.has_called_down());
+}
