@@ -48,8 +48,9 @@ mod view;
 pub use bruit_wire::{Capabilities, Capability};
 pub use catalogue::{
     Absence, Boundary, BoundaryId, Catalogue, CatalogueStats, Entry, FAILOVER_OWNERS_MAX, Heard, Home,
-    HomeChange, Lag, LogEnd, Merged, NEWS_MAX, NewsKey, PAUSES_MAX, POLICIES_MAX, POLICY_MAX, Policy,
-    PolicyHistory, Removal, Seniority, Storage, Term, Unsaved, Verb, rank, saved_notes,
+    HomeChange, Lag, Leaver, LeftBehind, LeftSums, LeftTopic, LogEnd, Merged, NEWS_MAX, NewsKey, PAUSES_MAX,
+    POLICIES_MAX, POLICY_MAX, Policy, PolicyHistory, Removal, Seniority, Storage, Term, Unsaved, Verb, rank,
+    saved_notes,
 };
 #[doc(hidden)]
 pub use catalogue::{PolicyEdit, PushPattern, Step, Unlisted};

@@ -197,6 +197,12 @@ impl View {
         self.storages.get(&id).map_or(crate::REMEMBERED, |said| said.forget_after)
     }
 
+    /// Whether a member has said that its host does not come back, by asking to be awaited for less than a day.
+    #[must_use]
+    pub fn is_temporary(&self, id: NodeId) -> bool {
+        self.forget_after(id) < crate::REMEMBERED
+    }
+
     /// Return whom a member serves. `None` until it has said so, which 0.7.0 never does.
     #[must_use]
     pub fn admission(&self, id: NodeId) -> Option<&bruit_wire::trust::Admission> {

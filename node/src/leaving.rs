@@ -22,7 +22,7 @@ use bruit_pull::Pulls;
 use bruit_push::{Declarations, Pushes};
 use bruit_relay::Relays;
 use bruit_replication::{
-    Replication,
+    Replication, Stop,
     drain::{self, Leaving, Then},
 };
 use tokio::time::{Instant, timeout};
@@ -114,11 +114,13 @@ impl Deliveries {
         deliveries
     }
 
+    /// Push no more, and wait for the running jobs. Everything else goes on meanwhile: a job may publish its result.
+    pub(crate) async fn finish_jobs(&self) {
+        self.pushes.stop(self.patience).await;
+    }
+
     /// End all deliveries, tell the node's tasks to `exit`, and refuse whatever comes after.
     pub(crate) async fn stop(&self, exit: &Exit) {
-        // Everything else goes on meanwhile: a running job may publish its result.
-        self.pushes.stop(self.patience).await;
-
         self.broker.set_handing_over(true);
         self.pulls.stop();
         exit.tell();
@@ -130,7 +132,7 @@ impl Deliveries {
     fn leave(self, then: Then) -> BoxFut<'static, Leaving> {
         Box::pin(async move {
             if then == Then::Stops {
-                self.pushes.stop(self.patience).await;
+                self.finish_jobs().await;
             }
             let held = self.pushes.hold(self.patience).await;
 
@@ -184,14 +186,27 @@ pub(crate) async fn flush_closed(broker: &Broker) {
     drain::flush_before_leaving(broker).await;
 }
 
-/// Wait until nodes that stay have the unfinished messages, and name those that they may lack at the `deadline`.
-pub(crate) async fn pass_on(node: &NodeParts, deadline: Instant) {
-    let unpassed = node.replication.pass_on(deadline).await;
-    if !unpassed.is_empty() {
-        let told = async {
-            node.watch.record_unpassed(&unpassed).await;
+/// Do what the node owes its mesh and can do only while it runs.
+pub(crate) async fn wind_down(node: &NodeParts, stop: &mut Stop) {
+    while stop.wind_down().await {
+        node.homes.hand_over().await;
+    }
+}
+
+/// Wait until nodes that stay have the rest, and name what they lack when the stop ends.
+pub(crate) async fn pass_on(node: &NodeParts, mut stop: Stop) {
+    stop.close();
+    while stop.pass_on().await {
+        node.homes.hand_over().await;
+    }
+
+    let left = stop.left_behind();
+    if !left.is_empty() {
+        let events = async {
+            node.watch.record_left_behind(&left).await;
             drain::flush_before_leaving(&node.broker).await;
         };
+        let told = async { tokio::join!(biased; node.watch.announce_left_behind(&left), events) };
         let _ = timeout(LAST_EVENTS, told).await;
     }
 }

@@ -35,7 +35,7 @@ use crate::{
     client_port,
     data::{self, DataDirectory, DataError},
     error::RunError,
-    leaving::{CLOSING, Deliveries, flush_closed, pass_on},
+    leaving::{CLOSING, Deliveries, flush_closed, pass_on, wind_down},
     nsqd_import,
     scope::Scope,
     storage::Storage,
@@ -430,21 +430,23 @@ impl Running {
             app: _app,
         } = self;
         let node @ NodeParts { homes, replication, config, .. } = queues.node();
-        let (began, died) = (Instant::now(), cause == Cause::Died);
-        if cause == Cause::Told {
-            replication.begin_stop();
-        }
+        let died = cause == Cause::Died;
+        let mut stop = (cause == Cause::Told).then(|| replication.begin_stop(config.stop_timeout));
         if !died {
             queues.stop_moving().await;
             homes.hand_over().await;
+        }
+        deliveries.finish_jobs().await;
+        if let Some(stop) = &mut stop {
+            wind_down(node, stop).await;
         }
         deliveries.stop(&exit).await;
         let broker = deliveries.broker;
         broker.close_clients();
         let copied = async {
             flush_closed(&broker).await;
-            if cause == Cause::Told {
-                pass_on(node, began + config.stop_timeout).await;
+            if let Some(stop) = stop {
+                pass_on(node, stop).await;
             }
         };
         let died = died

@@ -73,6 +73,8 @@ pub enum Capability {
     /// It gives topics with `order` or `dedupe` a home, and votes on homes.
     #[doc(hidden)]
     ImpliedHomes = 33,
+    /// It looks for the messages that a node has left behind as it stopped.
+    LeftBehind = 34,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -116,6 +118,7 @@ impl Capabilities {
         .with(Capability::UnusedChannels)
         .with(Capability::Stops)
         .with(Capability::ImpliedHomes)
+        .with(Capability::LeftBehind)
         .with(Capability::Saving);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.

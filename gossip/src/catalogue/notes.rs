@@ -28,6 +28,7 @@
 //! 12  an absent node of which no unfinished message is left: see `departures`
 //! 13  a node that is no longer listed, but may come back: see `unlisted`
 //! 14  a channel that a node pushes in all topics that match a pattern: see `pushes`
+//! 15  what a node could not pass on as it stopped: see `left_behind`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -144,7 +144,13 @@ impl Note<'_> {
         self.is_delivery()
             || matches!(
                 self.key,
-                [super::skipped::SKIPPED | super::unlisted::UNLISTED | super::pushes::PUSH, ..]
+                [
+                    super::skipped::SKIPPED
+                        | super::unlisted::UNLISTED
+                        | super::pushes::PUSH
+                        | super::left_behind::LEFT_BEHIND,
+                    ..
+                ]
             )
             || matches!(
                 self.key,

@@ -1,9 +1,11 @@
 //! Takes members off the lists without giving them up, and tells what they have left.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
-use super::{Due, Mesh, spread::NewsId};
-use crate::{NodeId, Now, Peer, Unlisted, catalogue::NewsKey, packet::Item};
+use super::{Due, Excerpt, Mesh, spread::NewsId};
+use crate::{Leaver, LeftBehind, NodeId, Now, Peer, Unlisted, catalogue::NewsKey, packet::Item};
 
 impl Mesh {
     /// Have every node forget a member that is down, but go on awaiting it for the rest of the time that it has announced.
@@ -41,6 +43,29 @@ impl Mesh {
     #[must_use]
     pub fn has_left_nothing(&self, peer: &Peer) -> bool {
         self.catalogue.has_left_nothing(peer)
+    }
+
+    /// Say what this node leaves behind of each owner as it stops. Return that as news for a barrier.
+    pub fn note_left_behind(&mut self, now: Now, all: BTreeMap<NodeId, LeftBehind>) -> Option<Excerpt> {
+        let Peer { id: node, generation, .. } = self.me;
+        let notes = all.into_iter().flat_map(|(owner, left)| {
+            self.catalogue.note_left_behind(now, Leaver { node, generation, owner }, left)
+        });
+        let notes = notes.collect();
+        self.tell_written(now, notes)
+    }
+
+    /// What nodes have left behind, and nobody has accounted for.
+    #[must_use]
+    pub fn left_behind(&self) -> BTreeMap<Leaver, LeftBehind> {
+        self.catalogue.left_behind()
+    }
+
+    /// Say that it is accounted for.
+    pub fn settle_left_behind(&mut self, now: Now, leaver: Leaver) {
+        let note = self.catalogue.settle_left_behind(now, leaver);
+        self.tell_notes(note);
+        self.spur(now);
     }
 
     /// Stop awaiting an unlisted node.

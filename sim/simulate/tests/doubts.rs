@@ -1,6 +1,6 @@
 //! No node destroys messages by an outdated policy or a wrong clock. Each test is a story with fixed times.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{cell::Cell, collections::BTreeSet, rc::Rc, time::Duration};
 
 use bruit_chaos::Plan;
 use bruit_simulate::{Mesh, Net, command::simulate_adjusted};
@@ -83,6 +83,18 @@ impl User {
             .as_array()
             .unwrap()
             .clone()
+    }
+
+    /// The conditions of `bruit doctor` that fail, by the metrics of these nodes.
+    pub(crate) async fn failing(&self, nodes: &[&str]) -> Vec<String> {
+        let mut failing = BTreeSet::new();
+        for node in nodes {
+            let metrics = self.response_to(node, "GET /metrics", "").await;
+            let lines =
+                metrics.lines().filter_map(|it| it.strip_prefix("bruit_condition_fails{condition=\""));
+            failing.extend(lines.filter_map(|it| it.strip_suffix("\"} 1")).map(str::to_owned));
+        }
+        failing.into_iter().collect()
     }
 
     pub(crate) async fn is_told(&self, node: &str, finding: &str) -> bool {

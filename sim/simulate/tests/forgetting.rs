@@ -59,7 +59,7 @@ fn a_host_is_awaited_for_the_time_that_it_has_announced() {
 }
 
 #[test]
-fn a_host_stays_until_its_messages_are_finished_and_then_holds_nothing_up() {
+fn a_host_stays_while_its_messages_lack_a_copy_and_then_holds_nothing_up() {
     story("backlog", 130, SHORT, &["10s power-off n4 for 200s"], async |user| {
         user.only_route().await;
         publish_at_n4(user, false).await;
@@ -178,5 +178,29 @@ fn a_replica_whose_address_was_reused_does_not_hold_up_its_owners_next_start() {
         let page = user.ask("n4", "POST /pull?topic=t&channel=c&wait=1s", "").await;
         let receipt = page["messages"][0]["receipt"].as_str().expect("a message within a second");
         user.post("n4", &format!("/ack?topic=t&channel=c&receipt={receipt}")).await;
+    });
+}
+
+#[test]
+fn a_host_whose_messages_are_served_and_copied_raises_no_alarm_and_is_forgotten_whatever_it_left() {
+    story("left-over", 90, "n3.forget_after = '30s'", &["10s power-off n3 for 200s"], async |user| {
+        user.set("n1", "expire", "1s+dead").await;
+        user.at(3).await.ask("n3", "POST /pub?topic=t", "dies").await;
+        user.ask("n3", "POST /pub?topic=t&defer=600000", "later").await;
+        for second in [30, 39, 80] {
+            assert_eq!(user.at(second).await.failing(&["n1", "n2"]).await, ["dead_letters"], "at {second} s");
+        }
+
+        assert_eq!(members(user, "n1").await, 4);
+        assert_eq!(user.bodies("t&channel=c.dead&state=waiting").await, ["dies"]);
+        assert_eq!(user.bodies("t&channel=c&state=deferred").await, ["later"]);
+        user.ask("n1", "POST /channel/empty?topic=t&channel=c", "").await;
+    });
+}
+
+#[test]
+fn a_permanent_host_still_raises_an_alarm() {
+    story("permanent", 50, "", &["10s power-off n3 for 200s"], async |user| {
+        assert_eq!(user.at(39).await.failing(&["n1", "n2"]).await, ["nodes"]);
     });
 }

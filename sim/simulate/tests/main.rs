@@ -28,6 +28,7 @@ mod retirement;
 mod scale_in;
 mod sqs;
 mod stalls;
+mod stop_duties;
 mod tail;
 mod topology;
 mod traffic;

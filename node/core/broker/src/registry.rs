@@ -479,9 +479,24 @@ impl Broker {
         matches!(self.shared.admission.refusal(), Some(Refused::DiskFull(_)))
     }
 
+    /// Refuse the publishes of clients from now on. What the node [owes](crate::Admit::Owed) is still stored.
+    pub fn refuse_clients(&self) {
+        self.shared.admission.stop();
+    }
+
+    /// Whether it does.
+    pub fn refuses_clients(&self) -> bool {
+        self.shared.admission.is_stopping()
+    }
+
     /// Refuse all publishes and changes from now on.
     pub fn refuse(&self) {
         self.shared.admission.exit();
+    }
+
+    /// Whether it [does](Self::refuse).
+    pub fn has_exited(&self) -> bool {
+        self.shared.admission.has_exited()
     }
 
     /// The connections that have published, and those of sidecars.

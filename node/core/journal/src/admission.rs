@@ -107,6 +107,7 @@ pub struct Admission {
 #[derive(Debug, Default)]
 struct Reasons {
     exiting: bool,
+    stopping: bool,
     draining: bool,
     alone: Option<usize>,
     disk_full: Option<Arc<str>>,
@@ -131,15 +132,41 @@ impl Admission {
     /// # Errors
     /// The node is stopping, or the journal cannot be written: batches then wait for it.
     pub fn check_running(&self) -> Result<(), Refused> {
-        self.check().or_else(|why| {
-            let is_running = matches!(why, Refused::DiskFull(_) | Refused::Draining | Refused::Alone(_));
-            if is_running { Ok(()) } else { Err(why) }
+        self.check_owed().or_else(|why| {
+            if matches!(why, Refused::DiskFull(_) | Refused::Alone(_)) { Ok(()) } else { Err(why) }
         })
+    }
+
+    /// Like [`Self::check`], for messages that the node has to store before it can go.
+    ///
+    /// # Errors
+    /// The current reason to refuse, unless that is only a drain or a stop.
+    pub fn check_owed(&self) -> Result<(), Refused> {
+        match self.check() {
+            Err(Refused::Draining) => Ok(()),
+            Err(Refused::Exiting) if !self.has_exited() => Ok(()),
+            outcome => outcome,
+        }
     }
 
     /// Why publishes are refused, if they are.
     pub fn refusal(&self) -> Option<Refused> {
         self.check().err()
+    }
+
+    /// Refuse clients from now on, while the node finishes its own work.
+    pub fn stop(&self) {
+        self.change(|reasons| reasons.stopping = true);
+    }
+
+    /// Whether [`Self::stop`] was called.
+    pub fn is_stopping(&self) -> bool {
+        self.reasons.lock().stopping
+    }
+
+    /// Whether [`Self::exit`] was called.
+    pub fn has_exited(&self) -> bool {
+        self.reasons.lock().exiting
     }
 
     /// Refuse everything from now on.
@@ -204,7 +231,7 @@ impl Reasons {
         }
         let failed = self.failed.clone().map(Refused::Failed);
         let full = || self.disk_full.as_ref().map(|why| Refused::DiskFull(self.with_remedy(why)));
-        failed.or_else(full).or(self.alone.map(Refused::Alone))
+        failed.or_else(full).or(self.alone.map(Refused::Alone)).or(self.stopping.then_some(Refused::Exiting))
     }
 
     fn with_remedy(&self, why: &Arc<str>) -> Arc<str> {

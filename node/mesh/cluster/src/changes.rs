@@ -9,7 +9,7 @@
 //! | a policy, a route or one of the [`defaults`] | [`policies`] | [`late_drops`], [`late_routes`] |
 //!
 //! [`local`] connects gossip's machine to the broker, and [`cancellations`] saves what was cancelled. A node that goes away
-//! leaves its [`log_ends`] and what its channels have [`skipped`], and hands over its [`unshared`] changes.
+//! leaves its [`log_ends`] and what its channels have [`skipped`], and has a [`parting`] exchange of catalogues.
 //! Finished messages are kept for channels that are still [`unheard`] of, and a [`tombstone`] hides a producer.
 //!
 //! [`views`] shows readers the machine, for which [`late_policies`] notes what has come late. [`late_work`] carries out news that
@@ -30,6 +30,7 @@ pub(crate) mod local;
 pub(crate) mod log_ends;
 pub(crate) mod older;
 pub(crate) mod out_of_reach;
+pub(crate) mod parting;
 pub(crate) mod policies;
 pub(crate) mod policy_changes;
 pub(crate) mod pushes;
@@ -38,7 +39,6 @@ pub(crate) mod skipped;
 mod subscriptions;
 pub(crate) mod tombstone;
 pub(crate) mod unheard;
-pub(crate) mod unshared;
 mod untold;
 mod views;
 

@@ -187,7 +187,8 @@ impl HomeTerms {
         }
     }
 
-    /// Wait for a moment until the broker follows a term, and the latest one in the view. Return whether it does.
+    /// Wait for a moment until the broker follows a term, and the latest one in the view. Return whether it stages nothing in an
+    /// earlier one. So it is with a node that has exited, which follows no terms.
     pub(crate) async fn hear_of(&self, topic: &TopicName, term: u64) -> bool {
         let is_known = || {
             let view = older::current_view(&self.node, topic);
@@ -195,7 +196,7 @@ impl HomeTerms {
             self.node.broker.policies().term(topic.as_str()).unwrap_or(0) >= term.max(latest)
         };
         let known = async {
-            while !is_known() {
+            while !is_known() && !self.node.broker.has_exited() {
                 sleep(NEWS_LOOK).await;
             }
         };

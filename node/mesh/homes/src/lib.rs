@@ -168,7 +168,7 @@ impl Homes {
         Replay::begin(self.node(), topic, channel).await
     }
 
-    /// Before the node stops: pass its homes on, so that publishers need not wait for a failover.
+    /// Before the node stops: pass on those of its homes that have an heir by now, so that publishers need not wait for a failover.
     pub async fn hand_over(&self) {
         succession::hand_over(self.node()).await;
     }

@@ -125,6 +125,11 @@ impl Node {
         self.is_leaving.load(Relaxed)
     }
 
+    /// Whether an absent member has said as it stopped that it had no unfinished messages.
+    pub(crate) fn has_left_nothing(&self, view: &View, node: NodeId) -> bool {
+        view.member(node).is_some_and(|it| !it.is_live() && self.mesh.has_left_nothing(&it.peer))
+    }
+
     /// Make each node the home of its topic, and wait until the live nodes know. The view shows it before this first waits.
     pub(crate) async fn begin_terms(&self, homes: Vec<(TopicName, NodeId)>) {
         for homes in homes.chunks(ANNOUNCED_MAX) {
@@ -178,7 +183,11 @@ pub(crate) fn is_full(view: &View, node: NodeId) -> bool {
 
 /// The other nodes to which a home with a full disk can go. A sidecar's disk is not meant for a whole topic.
 pub(crate) fn with_room(view: &View) -> impl Iterator<Item = NodeId> {
-    fit(view).filter(|node| *node != view.me() && holds_copies(view, *node) && !is_full(view, *node))
+    fit(view).filter(|node| *node != view.me() && can_store_topic(view, *node))
+}
+
+fn can_store_topic(view: &View, node: NodeId) -> bool {
+    holds_copies(view, node) && !is_full(view, node) && !view.is_stopping(node)
 }
 
 /// The node that appoints a topic's first home. It is the same for all releases, and for all nodes that know the same of the members.
@@ -202,7 +211,7 @@ pub(crate) fn share_region(view: &View, one: NodeId, other: NodeId) -> bool {
 /// The home for a topic in the region of `near`, if that has a label and a node that could store a whole topic now.
 pub(crate) fn home_near(view: &View, topic: &TopicName, near: NodeId) -> Option<NodeId> {
     let is_alive = |node| view.member(node).is_some_and(|it| it.state == MemberState::Alive);
-    let is_able = |node| is_alive(node) && holds_copies(view, node) && !is_full(view, node);
+    let is_able = |node| is_alive(node) && can_store_topic(view, node);
     view.chosen_for(
         topic.as_str(),
         fit(view).filter(|node| share_region(view, near, *node) && is_able(*node)),

@@ -4,10 +4,10 @@
 //!
 //! | the home | who begins the next term | for whom |
 //! |---|---|---|
-//! | is drained, or stops | the home | a replica that has all its messages |
+//! | is drained, or stops | the home | a replica that stays, and has all its messages |
 //! | has a full disk | the home | a node with room, since it can still tell that one its keys |
 //! | is down, or its disk has failed | the replica that serves its messages | itself |
-//! | has no replica, and was forgotten or never had the topic | the first node that is fit | a node of the home's region, or itself |
+//! | has no replica, and was forgotten or has left nothing of the topic | the first node that is fit | a node of the home's region, or itself |
 //! | shares its term with another node | the one of them that counts | itself |
 //!
 //! To end the term of another node takes a [vote](votes).
@@ -20,6 +20,7 @@ use std::{
 
 use bruit_broker::Policies;
 use bruit_gossip::{Capability, Home, HomeChange, NodeId, Term, View};
+use bruit_replication::Extent;
 use bruit_wire::TopicName;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -143,7 +144,8 @@ fn successor(
     if current == me {
         return match node.broker.is_draining() {
             // Nothing else would end the term of a node that has no replicas.
-            true => heir(node, view, topic, node.replication.replicas().is_empty()),
+            true if node.replication.replicas().is_empty() => heir(node, view, topic, |_| true),
+            true => replica_as_heir(node, view, topic, Extent::History),
             false => {
                 let roomier = is_full(view, me).then(|| {
                     home_near(view, topic, me).or_else(|| view.chosen_for(topic.as_str(), with_room(view)))
@@ -175,34 +177,55 @@ fn successor(
     }
 
     // A member that has had the topic may come back with messages and keys that nobody else has.
-    let is_awaited =
+    let has_had_topic =
         view.member(current).is_some_and(|it| !it.is_live() && view.missed(current, topic.as_str()));
+    let may_have_keys = node.broker.policies().deduplication(topic.as_str()).is_some();
+    let is_awaited = has_had_topic && (may_have_keys || !node.has_left_nothing(view, current));
     let has_waited = away.has_lasted(&current, UNKNOWN_FOR) || node.mesh.was_written_off(current);
     (!is_awaited && has_waited && first_replica.is_none() && fit(view).next() == Some(me))
         .then(|| home_near(view, topic, current).unwrap_or(me))
 }
 
-/// The node to which this one passes a home: one that has all its messages, and so their keys, unless `any` will do.
-fn heir(node: &Node, view: &View, topic: &TopicName, any: bool) -> Option<NodeId> {
-    let (replicas, needed) = (node.replication.replicas(), needed(&node.broker.policies(), topic));
+/// The node to which this one passes a home, among those that `would_do`.
+fn heir(node: &Node, view: &View, topic: &TopicName, would_do: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
+    let needed = needed(&node.broker.policies(), topic);
     let others =
-        storing(view).map(|member| member.peer.id).filter(|it| *it != view.me() && !view.lacks(*it, needed));
-    let able = others.filter(|other| any || replicas.iter().any(|it| it.node == *other && it.complete));
+        storing(view).map(|member| member.peer.id).filter(|it| *it != view.me() && !view.is_stopping(*it));
+    let able = others.filter(|it| !view.lacks(*it, needed)).filter(would_do);
     // The publishers are likely to be in this region.
     able.min_by_key(|other| !share_region(view, view.me(), *other))
 }
 
-/// Pass this node's homes on before it stops. One that has no replica stays, and its publishers wait for the restart.
+fn replica_as_heir(node: &Node, view: &View, topic: &TopicName, extent: Extent) -> Option<NodeId> {
+    let replicas = node.replication.heirs(extent);
+    heir(node, view, topic, |other| replicas.contains(other))
+}
+
+/// Pass this node's homes on before it stops, as far as they have heirs by now. One that never gets any stays, and its publishers
+/// wait for the restart.
 pub(crate) async fn hand_over(node: &Node) {
     node.begin_to_leave();
-    let (view, policies) = (node.mesh.view(), node.broker.policies());
-    let is_mine =
-        |home: &Home| home.current().is_some_and(|term| term.node == view.me()) && node.mesh.has_started();
-    let own = view.homes().filter(|(topic, home)| is_mine(home) && policies.has_home(topic.as_str()));
-    let copied = own.filter(|(topic, _)| node.broker.replicates(topic.as_str()));
-    let heirs = Vec::from_iter(
-        copied.filter_map(|(topic, _)| Some((topic.clone(), heir(node, &view, topic, false)?))),
-    );
+    let own = |view: &View| {
+        let is_mine = |home: &Home| home.current().is_some_and(|term| term.node == view.me());
+        let own = view
+            .homes()
+            .filter(|(topic, home)| is_mine(home) && node.replication.has_movable_home(view, topic));
+        Vec::from_iter(own.map(|(topic, _)| topic.clone()))
+    };
+    if !node.mesh.has_started() || own(&node.mesh.view()).is_empty() {
+        return;
+    }
+
+    // A replica that stops in this moment either is not chosen, or hears of its term before it is told that it may go.
+    let _turn = node.replication.drain_turn().await;
+    let view = node.mesh.view();
+    let heirs = Vec::from_iter(own(&view).into_iter().filter_map(|topic| {
+        let heir = replica_as_heir(node, &view, &topic, node.replication.extent_for_next_home(&topic))?;
+        Some((topic, heir))
+    }));
+    if heirs.is_empty() {
+        return;
+    }
 
     let topics = BTreeSet::from_iter(heirs.iter().map(|(topic, _)| topic.clone()));
     node.begin_terms(heirs).await;

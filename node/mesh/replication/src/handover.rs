@@ -1,6 +1,6 @@
 //! Leaving for good: whether other nodes have everything that would be lost with this one's disk.
 //!
-//! While a node is being drained, as many others as keep each message should have everything, for this one will not
+//! Beside its other [duties](crate::owed), that is its messages. While a node is being drained, as many others as keep each message should have everything, for this one will not
 //! count any more. They also get what it has taken over; owners that live have their own copies and choose other replicas.
 
 use std::{
@@ -16,7 +16,10 @@ use bruit_gossip::{Capability, NodeId, Peer};
 use serde::Serialize;
 use tokio::{sync::MutexGuard, time::sleep};
 
-use super::Replication;
+use super::{
+    Replication,
+    owed::{Departure, Duty},
+};
 
 /// How long to wait before messages are read back again that were not found intact.
 const READ_AGAIN: Duration = Duration::from_secs(1);
@@ -56,7 +59,7 @@ pub struct Handover {
     /// The fullest topics whose messages no other node has, each with their number.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topics: Vec<(String, u64)>,
-    /// Whether `left` stands for changes that no other node has, and for no message.
+    /// Whether `left` stands for changes that no other node has, or for a home, and for no message.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub only_changes: bool,
     /// Whether nothing is left but events and tombstones. These count only while a replica may take them, so `left` can
@@ -126,7 +129,7 @@ impl Replication {
     }
 
     /// Hold this to begin or cancel a drain, and from the last [`Self::handover`] until the node has left. A cancellation in
-    /// between would let a node that has retired take messages.
+    /// between would let a node that has retired take messages. No replica that stops is relieved meanwhile.
     pub async fn drain_turn(&self) -> MutexGuard<'_, ()> {
         self.drain_turn.lock().await
     }
@@ -162,12 +165,13 @@ impl Replication {
         if self.broker.is_draining() && !self.mesh.has_left() {
             self.mesh.note_skipped().await;
         }
-        let has_unshared_changes = self.broker.is_draining() && !self.mesh.hand_over_changes().await;
+        let is_draining = self.broker.is_draining();
+        if is_draining && !self.mesh.has_left() && self.mesh.has_unshared_changes() {
+            self.mesh.exchange_catalogues().await;
+        }
         // The drain or a policy may be news, and then the comparisons so far do not count. So whatever reads the policies to
         // wait for less does it before the step.
-        let owed = if self.may_owe_unknown_channels() { self.broker.stored_replicated() } else { 0 };
-        let has_late_routes = self.mesh.has_late_routes() && !self.mesh.has_left();
-        let has_late_drops = self.mesh.has_late_drops() && !self.mesh.has_left();
+        let duties = self.duties(Departure::Drain).await;
         self.step();
         let (own, bytes_left) = {
             let state = self.state.lock();
@@ -182,17 +186,10 @@ impl Replication {
         if self.leaves_one_copy(&own) {
             self.await_last_copy(self.mesh.node_id(), &own, self.needed_of_own().await, &mut awaited);
         }
-        if owed > 0 {
-            awaited.backlog = awaited.backlog.max(owed);
-            awaited.reason = Some("the channels of its mesh, which this new node has yet to hear of");
-        }
-        if has_late_drops {
-            awaited.backlog = awaited.backlog.max(1);
-            awaited.reason = Some("messages to come back that an outdated policy has dropped");
-        }
-        if has_late_routes {
-            awaited.backlog = awaited.backlog.max(1);
-            awaited.reason = Some("messages to take the routes that this node has heard of late");
+        let late = [Duty::ChannelsOfMesh, Duty::LateRoutes, Duty::LateDrops];
+        for owed in duties.iter().filter(|it| late.contains(&it.duty)) {
+            awaited.backlog = awaited.backlog.max(owed.messages()).max(1);
+            awaited.reason = Some(owed.duty.awaited());
         }
         for owner in self.broker.replica_owners().into_iter().map(NodeId::new) {
             self.await_copies(owner, own.complete > 0, &mut awaited);
@@ -205,8 +202,10 @@ impl Replication {
                 Some("messages in unreadable blocks to be repaired, or their finding to be dismissed");
         }
 
-        if awaited.backlog + awaited.history == 0 {
-            self.await_silent_members(&own, &mut awaited).await;
+        // The other duties arise only with a drain, and are named only once no message is left.
+        let owed = |duty| duties.iter().find(|it| it.duty == duty).filter(|_| is_draining);
+        if let Some(kept) = owed(Duty::ChannelsOfAbsent).filter(|_| awaited.backlog + awaited.history == 0) {
+            (awaited.history, awaited.reason) = (kept.messages(), Some(kept.duty.awaited()));
         }
 
         // Events count last, so that the figures are those of the user's messages.
@@ -218,11 +217,9 @@ impl Replication {
             awaited.reason = Some("another node to take its record of what is finished");
         }
         let messages = awaited.backlog + history + tombstones;
-        let only_changes = messages == 0 && has_unshared_changes;
-        if only_changes {
-            awaited.reason =
-                Some("another node to hear of the topics, channels and policies that were changed here");
-        }
+        let last = owed(Duty::Changes).or(owed(Duty::Term)).filter(|_| messages == 0);
+        let only_changes = last.is_some();
+        awaited.reason = last.map(|it| it.duty.awaited()).or(awaited.reason);
         awaited.topics.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         awaited.topics.truncate(NAMED_MAX);
         Handover {
@@ -237,16 +234,6 @@ impl Replication {
             waits_for: awaited.reason,
             is_safe,
         }
-    }
-
-    /// Whether channels that this node has yet to hear of may wait for any of its messages, also for finished ones. Once it has
-    /// met its mesh, they take a moment to come and to get those messages. Among new nodes that wait for a seed, all messages are
-    /// history, and the replicas keep them for those channels.
-    fn may_owe_unknown_channels(&self) -> bool {
-        let is_unsettled = !self.mesh.has_settled();
-        let mut state = self.state.lock();
-        state.was_drained_unsettled |= is_unsettled;
-        state.was_drained_unsettled && self.broker.awaits_channels() && !self.broker.policies().keeps_all()
     }
 
     async fn await_own(&self, safety: &Safety, awaited: &mut Awaited) {
@@ -267,34 +254,6 @@ impl Replication {
             } else if !(safety.has_everything() && topic.is_replicated()) {
                 awaited.history += topic.history().await.count();
             }
-        }
-    }
-
-    /// Await the finished messages that channels beyond a partition may be owed, while no replica takes them.
-    async fn await_silent_members(&self, own: &Safety, awaited: &mut Awaited) {
-        let Some(partition) = self.mesh.partition() else { return };
-        // A replica that is wanted and missing may be one more member whose silence has yet to be noticed.
-        let is_cut_off = own.complete == 0 && (partition.is_cut_off || own.wanted > 0);
-        if !is_cut_off || !self.broker.is_draining() || self.mesh.has_left() {
-            return;
-        }
-
-        let mut kept = 0;
-        for topic in self.broker.topics().filter(|it| !it.is_reserved() && !it.name().is_ephemeral()) {
-            let first = topic.first_within(partition.age_ms).await;
-            kept += topic.stored(u64::MAX).count_within(first, u64::MAX);
-        }
-        // Nodes that have retired on this side have left theirs here.
-        for topic in self.broker.failover_topics() {
-            if topic.key().owner().is_some_and(|owner| self.mesh.was_written_off(NodeId::new(owner))) {
-                kept += self.broker.owed_to_unheard(&topic).await.count();
-            }
-        }
-        if kept > 0 {
-            awaited.history += kept;
-            awaited.reason = Some(
-                "unreachable members, whose new channels may need them. If one is gone for good: bruit members --forget NODE",
-            );
         }
     }
 

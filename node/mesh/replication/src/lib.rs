@@ -3,7 +3,7 @@
 //! [`bruit_control`] makes all decisions, and explains why nothing is lost. The rest is the shell around it. [`steering`] gives it the
 //! facts and carries out the result. A stream starts with a [`handshake`]; [`send`] and [`receive`] are its two ends,
 //! [`frames`] reads it and [`check`] validates it. [`failover`] serves the topics of absent owners. [`drain`] and
-//! [`handover`] retire a node, and [`stop`] passes its last copies on. [`saved`] remembers the replicas across restarts, and [`clocks`] tells the time.
+//! [`handover`] retire a node, and [`stop`] ends it; both go by what it has [`owed`]. [`saved`] remembers the replicas across restarts, and [`clocks`] tells the time.
 //! [`probes`] measures how fast other nodes are.
 //!
 //! **Invariants:** a replica confirms after its own sync, and never waits for its own replicas. A publisher never waits
@@ -19,6 +19,7 @@ mod frames;
 mod handover;
 mod handshake;
 mod older;
+mod owed;
 #[doc(hidden)]
 pub mod placement;
 mod probes;
@@ -59,13 +60,15 @@ use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-#[doc(hidden)]
-pub use self::stop::Unpassed;
+pub use bruit_control::Extent;
+
 use self::{clocks::AwakeClock, steering::State};
 pub use self::{
     handover::Handover,
+    owed::{Duty, Owed},
     report::{Owner, ReplicaReport, ReplicationReport},
     saved::{RESTORED, numbering},
+    stop::Stop,
 };
 
 /// Both sides of replication: the streams to replicas, and those from owners.
@@ -85,6 +88,10 @@ pub struct Replication {
     state: Mutex<State>,
     /// Asks for a step.
     woken: Notify,
+    /// Tells a stop that there has been one.
+    stepped: Notify,
+    /// Tells the streams that wait for their turn to catch up that one has ended.
+    turn_ended: Notify,
     /// Asks for a tick of the clock.
     ticked: Notify,
     /// Whether a timeout of the control is running. The clock then has to tick often, to leave out this node's pauses.
@@ -162,6 +169,8 @@ impl Replication {
             time_to_describe: Mutex::default(),
             state: Mutex::new(State::new(control, broker.policies())),
             woken: Notify::new(),
+            stepped: Notify::new(),
+            turn_ended: Notify::new(),
             ticked: Notify::new(),
             is_busy: AtomicBool::new(false),
             batch_sent: Notify::new(),

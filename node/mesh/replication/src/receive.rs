@@ -355,7 +355,10 @@ impl Receiver {
                 Received::Frame(Frame::Release(released)) if owners.contains(&NodeId::new(released)) => {
                     background.run(Arc::clone(self).release(released)).await??;
                 }
-                Received::Stopping => replication.state.lock().control.relieved(self.id),
+                Received::Stopping => {
+                    replication.state.lock().control.relieved(self.id);
+                    replication.stepped.notify_one();
+                }
                 Received::Frame(_) => {}
             }
         }

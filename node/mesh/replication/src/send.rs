@@ -230,7 +230,8 @@ impl Sender {
     async fn relieve(&self) -> io::Result<()> {
         let replication = &self.replication;
         self.stopping.notified().await;
-        // A drain holds its turn from its last look at the replicas until the node has left.
+        // A drain holds this turn from its last look at the replicas until the node has left, and a home from its choice of an
+        // heir until that one knows.
         drop(replication.drain_turn().await);
         if !replication.mesh.has_left() && replication.state.lock().control.may_relieve() {
             self.stream.lock().await.write(STOPPING.to_vec()).await?;

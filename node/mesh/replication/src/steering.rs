@@ -50,8 +50,8 @@ pub(super) struct State {
     pub(super) is_safe: bool,
     /// The replicas of which the log has said that they are in another region.
     pub(super) outside_region: BTreeSet<NodeId>,
-    /// Whether a drain has found the node without its mesh's names.
-    pub(super) was_drained_unsettled: bool,
+    /// Whether a stop or a drain has found the node without its mesh's names.
+    pub(super) left_unsettled: bool,
     /// The nodes whose copies of this one's topics have been merged since the start. `None` once that is all of them.
     pub(super) merged: Option<BTreeSet<NodeId>>,
     pub(super) wait: Option<Wait>,
@@ -61,7 +61,7 @@ pub(super) struct State {
 impl State {
     pub(super) fn new(control: Control, policies: Arc<Policies>) -> Self {
         let (outbound, inbound, takeovers, disk, announced) = Default::default();
-        let (has_failed, is_safe, was_drained_unsettled, has_exited) = Default::default();
+        let (has_failed, is_safe, left_unsettled, has_exited) = Default::default();
         Self {
             control,
             outbound,
@@ -75,7 +75,7 @@ impl State {
             announced,
             is_safe,
             outside_region: BTreeSet::new(),
-            was_drained_unsettled,
+            left_unsettled,
             merged: Some(BTreeSet::new()),
             wait: None,
             has_exited,
@@ -172,8 +172,8 @@ impl Replication {
         if state.has_exited {
             return;
         }
-        let (view, Unmet { is_new, unheard_of, kept_no_copies }) = self.mesh.view_and_unmet();
-        let facts = Facts { is_new, unheard_of, kept_no_copies, ..self.gather(state, &view) };
+        let (view, Unmet { is_new, unheard_of, misses_member, kept_no_copies }) = self.mesh.view_and_unmet();
+        let facts = Facts { is_new, unheard_of, misses_member, kept_no_copies, ..self.gather(state, &view) };
         self.forget_holders(state, facts.now);
         for action in state.control.step(facts) {
             self.act(action);
@@ -205,6 +205,7 @@ impl Replication {
         self.tell_risk(state, &view);
         self.tell_wait(&mut state.wait, &state.control, &view);
         state.tell_regions(&self.mesh);
+        self.stepped.notify_one();
     }
 
     /// Tell the control what the broker has found since the last step, and return the facts for the next.
@@ -254,6 +255,11 @@ impl Replication {
             has_left: self.mesh.has_left(),
             has_failed,
             has_headers: self.broker.has_headers(),
+            homes: if control.is_stopping() {
+                self.homes(view).into_keys().collect()
+            } else {
+                BTreeSet::new()
+            },
             extra_copies: policies.most_copies().saturating_sub(self.broker.commits().outbox.config().copies),
             ..Facts::of(view)
         }

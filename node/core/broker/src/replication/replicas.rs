@@ -179,6 +179,12 @@ impl Broker {
             .then(|| replicas.unfinished(key, 0, u64::MAX).difference(&replicas.present(key)))
     }
 
+    /// The numbers of a replica's unfinished messages.
+    pub fn replica_backlog(&self, key: &TopicKey) -> RangeSet {
+        let replicas = self.replicas.lock();
+        replicas.unfinished(key, 0, u64::MAX).intersection(&replicas.present(key))
+    }
+
     /// A snapshot of a replica's messages as a topic without channels.
     pub(crate) fn replica_reader(&self, key: &TopicKey) -> Option<Arc<Topic>> {
         let messages = self.replicas.lock().messages(key)?;

@@ -39,7 +39,7 @@ pub enum Admit {
     Client,
     /// Not a full channel or quota: there was room a moment ago, and other topics have their copies by now.
     Checked,
-    /// Not a drain or a quota: the node has acknowledged the messages before, and cannot leave until they are stored.
+    /// Not a drain, a stop or a quota: the node has acknowledged the messages before, and cannot leave until they are stored.
     Owed,
 }
 
@@ -247,10 +247,8 @@ impl Topic {
             self.check_keys(0)?;
         }
         if self.is_journalled() {
-            match self.shared().admission.check() {
-                Err(Refused::Draining) if admit == Admit::Owed => {}
-                outcome => outcome?,
-            }
+            let admission = &self.shared().admission;
+            if admit == Admit::Owed { admission.check_owed() } else { admission.check() }?;
         } else {
             self.shared().admission.check_running()?;
             self.check_memory()?;

@@ -19,6 +19,7 @@ use std::{
 
 use bruit_broker::{MeshMs, Moment, Policies, Policy, WallMs};
 use bruit_gossip::View;
+use bruit_wire::TopicName;
 use serde::{Deserialize, Serialize};
 
 use crate::membership::lateness::CLOCKS_APART_MS;
@@ -84,6 +85,8 @@ pub(crate) struct PolicyChanges {
     past: VecDeque<Past>,
     /// Why the first cannot be made up for, if the last try has failed.
     pub(crate) obstacle: Option<String>,
+    /// How many messages of each topic were left to look at then.
+    pub(crate) left: Vec<(TopicName, u64)>,
 }
 
 impl PolicyChanges {

@@ -1,10 +1,11 @@
 //! When hosts that are gone cease to be members, and what they are known to have left.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use bruit_gossip::{NodeId, Peer};
+use bruit_gossip::{Leaver, LeftBehind, NodeId, Peer};
 
 use super::MeshHandle;
+use crate::changes::barrier::commands;
 
 impl MeshHandle {
     /// Announce how long the others are to wait for this node once it is gone.
@@ -52,5 +53,29 @@ impl MeshHandle {
     #[doc(hidden)]
     pub fn has_left_nothing(&self, peer: &Peer) -> bool {
         self.core.state.lock().mesh.has_left_nothing(peer)
+    }
+
+    /// Say what this node leaves behind of each owner as it stops. If some node stays, wait until the live ones know.
+    pub async fn note_left_behind(&self, all: BTreeMap<NodeId, LeftBehind>) {
+        let view = self.view();
+        let is_heard = view
+            .members()
+            .iter()
+            .any(|it| it.is_live() && it.peer.id != view.me() && !view.is_stopping(it.peer.id));
+        if let Some(news) =
+            self.core.with_mesh(|mesh, now| mesh.note_left_behind(now, all)).filter(|_| is_heard)
+        {
+            commands::spread(&self.changes, news).await;
+        }
+    }
+
+    /// What nodes have left behind, and nobody has accounted for.
+    pub fn left_behind(&self) -> BTreeMap<Leaver, LeftBehind> {
+        self.core.state.lock().mesh.left_behind()
+    }
+
+    /// Say that it is found, back or reported lost.
+    pub fn settle_left_behind(&self, leaver: Leaver) {
+        self.core.with_mesh(|mesh, now| mesh.settle_left_behind(now, leaver));
     }
 }

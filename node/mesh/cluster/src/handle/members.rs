@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::MeshHandle;
 use crate::{
-    changes::{out_of_reach::Partition, tombstone, unshared},
+    changes::{out_of_reach::Partition, parting, tombstone},
     core::Namesake,
     membership::{
         address::{self, Choice},
@@ -320,8 +320,18 @@ impl MeshHandle {
         obstacle::current(&self.membership)
     }
 
-    /// Bring another node the changes that only this one has. Return false if some would be lost with its disk.
-    pub async fn hand_over_changes(&self) -> bool {
-        unshared::hand_over(&self.membership).await
+    /// Whether changes of topics, channels or policies would be lost with this node's disk.
+    pub fn has_unshared_changes(&self) -> bool {
+        parting::has_unshared_changes(&self.membership)
+    }
+
+    /// Exchange catalogues with a node that stays. Return whether that has worked.
+    pub async fn exchange_catalogues(&self) -> bool {
+        parting::exchange(&self.changes).await
+    }
+
+    /// Have the broker follow the catalogue as it is now. Return false if late channels have yet to get their messages.
+    pub async fn follow_catalogue(&self) -> bool {
+        parting::follow(&self.changes).await
     }
 }

@@ -5,6 +5,8 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use bruit_broker::Policy;
 use bruit_gossip::PolicyEdit;
 
+use bruit_wire::TopicName;
+
 use super::MeshHandle;
 use crate::{
     changes::{
@@ -99,9 +101,15 @@ impl MeshHandle {
         Some((self.core.now().elapsed.saturating_sub(list.all().first()?.heard_at), list.obstacle.clone()?))
     }
 
-    /// Say why they cannot go on, or that they can.
-    pub fn set_route_obstacle(&self, obstacle: Option<String>) {
-        self.changes.route_changes.lock().obstacle = obstacle;
+    /// Say how many messages of each source have yet to take them, and why they cannot go on, if so.
+    pub fn set_unrouted(&self, left: Vec<(TopicName, u64)>, obstacle: Option<String>) {
+        let mut list = self.changes.route_changes.lock();
+        (list.left, list.obstacle) = (left, obstacle);
+    }
+
+    /// The numbers that were last [said](Self::set_unrouted).
+    pub fn unrouted(&self) -> Vec<(TopicName, u64)> {
+        self.changes.route_changes.lock().left.clone()
     }
 
     /// Note that every publish that was owed these routes is durable in their targets.

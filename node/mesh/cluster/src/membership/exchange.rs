@@ -82,7 +82,7 @@ pub(crate) async fn lead(membership: &Membership, peer: &Peer) -> io::Result<u64
     note_catalogue(membership, peer.id, &second);
     stream.send(&third).await?;
     stream.finish().await;
-    note_sent(membership, changes, &third);
+    note_sent(membership, peer.id, changes, &third);
     turn.succeed();
     Ok((first.len() + second.len() + third.len()) as u64)
 }
@@ -100,7 +100,7 @@ pub(crate) async fn follow(membership: &Membership, from: NodeId, mut stream: Pe
     let third = stream.recv(LEG_MAX).await?;
     membership.core.with_mesh(|mesh, now| mesh.exchange_end(now, from, &third)).map_err(io::Error::other)?;
     note_catalogue(membership, from, &third);
-    note_sent(membership, changes, &second);
+    note_sent(membership, from, changes, &second);
     Ok(())
 }
 
@@ -111,9 +111,10 @@ fn note_catalogue(membership: &Membership, peer: NodeId, leg: &[u8]) {
     }
 }
 
-/// Note that a `leg` has brought a peer what it lacked, and so the `changes` that [only this node had](crate::changes::unshared).
-fn note_sent(membership: &Membership, changes: u64, leg: &[u8]) {
-    if (leg.len() as u64) < WHOLE_BELOW {
+/// Note that a `leg` has brought a peer what it lacked, and so the `changes` that [only this node had](crate::changes::parting).
+/// A peer that stops may take them along.
+fn note_sent(membership: &Membership, peer: NodeId, changes: u64, leg: &[u8]) {
+    if (leg.len() as u64) < WHOLE_BELOW && !membership.core.view().is_stopping(peer) {
         membership.exchanged.lock().note_shared(changes);
     }
 }

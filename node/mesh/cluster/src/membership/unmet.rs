@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use bruit_gossip::{NodeId, REMEMBERED, View};
+use bruit_gossip::{MemberState, NodeId, REMEMBERED, View};
 
 use super::{Membership, recall::Known};
 
@@ -13,6 +13,8 @@ pub struct Unmet {
     pub is_new: bool,
     /// The members from before the start that kept copies, and that the view lacks.
     pub unheard_of: Vec<NodeId>,
+    /// Whether one of those had not said goodbye.
+    pub misses_member: bool,
     /// The members from before the start that kept none.
     pub kept_no_copies: Arc<BTreeSet<NodeId>>,
 }
@@ -36,7 +38,8 @@ pub(crate) fn with_view(membership: &Membership) -> (Arc<View>, Unmet) {
             && !core.state.lock().mesh.is_gone_for_good(&it.peer)
     });
     let unheard_of = BTreeSet::from_iter(known.iter().map(|it| it.peer.id)).into_iter().collect();
-    (view, Unmet { is_new, unheard_of, kept_no_copies: Arc::clone(&earlier.kept_no_copies) })
+    let misses_member = known.iter().any(|it| it.state != MemberState::Left);
+    (view, Unmet { is_new, unheard_of, misses_member, kept_no_copies: Arc::clone(&earlier.kept_no_copies) })
 }
 
 /// See [`Unmet::is_new`].

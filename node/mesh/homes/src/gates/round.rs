@@ -151,7 +151,8 @@ impl<'a> Round<'a> {
         let Waiting { topic, channel, .. } = &closed.waiting;
         let node = &self.home_terms.node;
         let gets_history = node.broker.policies().start(topic.as_str(), channel.as_str()).is_some();
-        gets_history || !node.mesh.begins_behind(topic, channel, owner)
+        gets_history
+            || !(node.mesh.begins_behind(topic, channel, owner) || node.has_left_nothing(self.view, owner))
     }
 
     /// Tell this node's channels how many of their messages wait elsewhere.

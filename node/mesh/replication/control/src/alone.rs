@@ -47,7 +47,7 @@ impl Control {
     }
 
     /// What is not known of a node counts as yes. A full or failed disk may recover.
-    fn may_keep_copies(&self, node: &Node) -> bool {
+    pub(crate) fn may_keep_copies(&self, node: &Node) -> bool {
         let holds_copies = match node.storage {
             Some(disk) => disk.holds_copies,
             None => node.is_live() || !self.facts.kept_no_copies.contains(&node.peer.id),

@@ -24,6 +24,8 @@ pub struct Facts {
     pub is_new: bool,
     /// The nodes that kept copies before its start, and are not among the members yet.
     pub unheard_of: Vec<NodeId>,
+    /// Whether one of those had not said goodbye.
+    pub misses_member: bool,
     /// Those that kept none then.
     pub kept_no_copies: Arc<BTreeSet<NodeId>>,
     /// Whether it has left the mesh.
@@ -34,6 +36,8 @@ pub struct Facts {
     pub extra_copies: usize,
     /// Whether this node stores messages with headers.
     pub has_headers: bool,
+    /// While this node stops: the owners whose copies the next home of a topic needs, even if all their messages are finished.
+    pub homes: BTreeSet<NodeId>,
 }
 
 /// A member of the mesh.
@@ -58,11 +62,13 @@ impl Facts {
             has_settled: false,
             is_new: false,
             unheard_of: Vec::new(),
+            misses_member: false,
             kept_no_copies: Arc::default(),
             has_left: false,
             has_failed: false,
             extra_copies: 0,
             has_headers: false,
+            homes: BTreeSet::new(),
         }
     }
 

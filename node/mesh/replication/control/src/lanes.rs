@@ -127,7 +127,8 @@ impl Control {
             return None;
         }
         let is_holder = lane.holders.contains(&id);
-        let is_avoided = !is_holder && lane.search.avoids(id, now, self.overload);
+        let is_avoided =
+            (!is_holder && lane.search.avoids(id, now, self.overload)) || lane.trials.rules_out(id);
         // In a partition, the suspects are the nodes that would be tried in vain.
         let is_suspect = !is_holder && node.state == MemberState::Suspect;
         let is_member = self.arrivals.get(&id).is_some_and(|(_, since)| now >= *since + ESTABLISHED);

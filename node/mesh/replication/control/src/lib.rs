@@ -37,6 +37,7 @@ pub mod latency;
 mod owners;
 mod passed_over;
 mod placement;
+mod receivers;
 mod regions;
 mod safety;
 mod search;
@@ -54,14 +55,13 @@ use std::{
 
 use bruit_gossip::NodeId;
 
-#[doc(hidden)]
-pub use self::stops::Fate;
 pub use self::{
     facts::{Facts, Node},
     inbound::{Offer, Refusal},
     owners::Left,
     passed_over::End,
     safety::Safety,
+    stops::{Extent, Fate},
     stream::{Progress, ReleaseState, Standing, Stream},
 };
 use self::{
@@ -135,6 +135,7 @@ struct Lane {
     plan: Vec<NodeId>,
     places: Places,
     search: Search,
+    trials: receivers::Trials,
     /// When messages last came from a replica. No commit carries those, so streams that began earlier lack them.
     fetched: Round,
     /// Whether the served topics have yet to be made anew with those messages.
@@ -230,6 +231,7 @@ impl Control {
             // No replica has been asked meanwhile, so the wait for one begins when the disk works again.
             self.short_since = None;
         }
+        let elapsed = facts.now.saturating_sub(self.facts.now);
         self.facts = facts;
         self.note_arrivals();
         self.note_met();
@@ -238,6 +240,8 @@ impl Control {
             self.draining_since = self.facts.is_draining().then_some(self.facts.now);
             self.review_all();
         }
+
+        self.judge_receiver(elapsed);
 
         let mut actions = self.tend_owners();
         actions.extend(self.tend_lanes());

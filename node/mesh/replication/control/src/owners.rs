@@ -126,13 +126,14 @@ impl Owner {
     }
 
     /// Whether this node, which serves it, has to copy it to others. What an idle owner has left is not worth a stream, but
-    /// a drain hands it on.
+    /// a drain hands it on, and so does a stop for a home.
     pub(crate) fn needs_replicas(&self, id: NodeId, has_holders: bool, facts: &Facts) -> bool {
         // Nothing was finished in its absence, so a further node would learn nothing that the owner has to be told.
         let is_as_it_was_left = self.left <= Left::Events
             && !self.had_messages
             && self.server.is_some_and(|(server, _)| server == id);
-        facts.is_draining() || (!self.is_idle(id, facts) && (has_holders || !is_as_it_was_left))
+        let is_handed_on = facts.is_draining() || facts.homes.contains(&id);
+        is_handed_on || (!self.is_idle(id, facts) && (has_holders || !is_as_it_was_left))
     }
 
     /// Whether nobody has a use for it. Commands still ask who serves a member that is down.
@@ -141,6 +142,7 @@ impl Owner {
             && !facts.nodes.contains_key(&id)
             && facts.announcers(id).next().is_none()
             && !facts.is_draining()
+            && !facts.homes.contains(&id)
     }
 
     /// How long the record of what was finished stays, once the owner is gone.
@@ -239,7 +241,8 @@ impl Control {
 
     fn tend_followed(&mut self, id: NodeId) -> Option<Action> {
         let has_backlog = |owner: &Owner| owner.left == Left::Backlog && owner.surveyed.is_some();
-        let is_urgent = self.is_stopping() && has_backlog(self.owners.get(&id)?) && self.has_heir(id);
+        let is_owed = has_backlog(self.owners.get(&id)?) || self.facts.homes.contains(&id);
+        let is_urgent = self.is_stopping() && is_owed && self.has_heir(id);
         let (facts, owner) = (&self.facts, self.owners.get_mut(&id)?);
         let silent_for = facts.now.saturating_sub(owner.silent_since?);
         if owner.left == Left::NoCopies {

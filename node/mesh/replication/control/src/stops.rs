@@ -10,17 +10,21 @@
 //! ```
 //!
 //! Gossip tells of stops too. That only spares attempts at nodes that would refuse.
+//!
+//! A node gives up before its deadline only if it knows that nobody can take the messages. A member that is silent may be back in
+//! a moment.
 
 use std::collections::BTreeMap;
 
-use bruit_gossip::{Capability, NodeId, Peer};
+use bruit_gossip::{Capability, MemberState, NodeId, Peer};
 
-use crate::{Control, InboundId, Node, ReleaseState, Round, Share, Stream, owners::FAILOVER_DELAY};
+use crate::{Control, InboundId, Node, ReleaseState, Round, Share, Stream, Time, owners::FAILOVER_DELAY};
 
 /// This node's stop, and those of others.
 #[derive(Debug, Default)]
 pub(crate) struct Stops {
     phase: Phase,
+    deadline: Option<Time>,
     /// The members that have said that they stop, each with the generation that has.
     others: BTreeMap<NodeId, u64>,
 }
@@ -42,15 +46,27 @@ pub enum Fate {
     Safe,
     /// That may be so soon.
     Pending,
-    /// No node could take them.
+    /// No node can take them.
     Stranded,
 }
 
-#[doc(hidden)]
+/// How much of an owner's messages another node has to have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Extent {
+    /// The unfinished ones.
+    Backlog,
+    /// Also as much of the history as it takes.
+    History,
+}
+
 impl Control {
-    /// Note that this node has been told to stop.
-    pub const fn begin_stop(&mut self) {
-        self.stops.phase = Phase::Stopping;
+    /// Note that this node has been told to stop, and will give up at the `deadline`.
+    pub const fn begin_stop(&mut self, deadline: Time) {
+        (self.stops.phase, self.stops.deadline) = (Phase::Stopping, Some(deadline));
+    }
+
+    pub(crate) const fn deadline(&self) -> Option<Time> {
+        self.stops.deadline
     }
 
     /// Note that it takes no more messages.
@@ -84,22 +100,27 @@ impl Control {
         self.inbound.entry(id).and_modify(|stream| stream.is_relieved = true);
     }
 
-    /// What becomes of an owner that has unfinished messages here. It may be this node.
-    pub fn fate(&self, owner: NodeId) -> Fate {
-        if self.lanes.contains_key(&owner) {
-            return self.fate_of_served(owner);
-        }
-        if let Some(stream) = self.feeder(owner) {
+    /// Whether an owner's server may still count on this node.
+    pub fn awaits_relief(&self, owner: NodeId) -> bool {
+        self.feeder(owner).is_some_and(|stream| {
             let known = self.facts.nodes.get(&stream.server()).and_then(|node| node.capabilities);
             let never_responds = known.is_some_and(|known| !known.has(Capability::Stops));
-            let is_relieved = stream.is_relieved || (never_responds && stream.has_merged);
-            return if is_relieved { Fate::Safe } else { Fate::Pending };
+            !(stream.is_relieved || (never_responds && stream.has_merged))
+        })
+    }
+
+    /// What becomes of the messages that are stored here of an owner. It may be this node.
+    pub fn fate(&self, owner: NodeId, extent: Extent) -> Fate {
+        if self.lanes.contains_key(&owner) {
+            return self.fate_of_served(owner, extent);
+        }
+        if self.feeder(owner).is_some() {
+            return if self.awaits_relief(owner) { Fate::Pending } else { Fate::Safe };
         }
 
         // An owner that seems to work is about to open a stream, or gossip is about to tell that it has gone.
-        let has_heir = self.has_heir(owner);
         let is_news = self.silent_since(owner).is_some_and(|since| self.facts.now < since + FAILOVER_DELAY);
-        match (self.stays(owner), has_heir) {
+        match (self.stays(owner), self.may_get_heir(owner)) {
             (true, true) if is_news => Fate::Pending,
             (true, _) => Fate::Safe,
             (false, true) => Fate::Pending,
@@ -107,39 +128,98 @@ impl Control {
         }
     }
 
-    fn fate_of_served(&self, owner: NodeId) -> Fate {
+    fn fate_of_served(&self, owner: NodeId, extent: Extent) -> Fate {
         let Phase::Closed(closed) = self.stops.phase else { return Fate::Pending };
-        // A replica that gets no new messages will do, if it lacks none.
-        let would_do = |stream: &&Stream| {
-            !matches!(stream.cargo[&owner], Share::Extra(_))
-                && stream.standing != ReleaseState::Released
-                && self.stays(stream.peer.id)
-        };
-        let lacks = |stream: &Stream| {
-            self.lacking(owner, stream).filter(|_| stream.comparison.is_some_and(|it| it.round >= closed))
-        };
-        let lacking = Vec::from_iter(self.streams_of(owner).map(|(_, it)| it).filter(would_do).map(lacks));
+        let is_up_to_date = |stream: &Stream| stream.comparison.is_some_and(|it| it.round >= closed);
+        let is_undecided = |stream: &Stream| !is_up_to_date(stream) || self.lacking(owner, stream).is_none();
 
-        if lacking.contains(&Some(0)) {
+        if self.receivers(owner).any(|it| is_up_to_date(it) && self.has_all(owner, it, extent)) {
             Fate::Safe
-        } else if lacking.contains(&None) || self.has_heir(owner) {
+        } else if self.receivers(owner).any(is_undecided) || self.may_get_heir(owner) {
             Fate::Pending
         } else {
             Fate::Stranded
         }
     }
 
-    /// Whether a node that stays could take an owner's messages from this one.
-    pub(crate) fn has_heir(&self, owner: NodeId) -> bool {
+    /// The streams of a served owner to nodes that stay. A replica that gets no new messages will do, if it lacks none.
+    fn receivers(&self, owner: NodeId) -> impl Iterator<Item = &Stream> {
+        self.streams_of(owner).map(|(_, stream)| stream).filter(move |stream| {
+            !matches!(stream.cargo[&owner], Share::Extra(_))
+                && stream.standing != ReleaseState::Released
+                && self.stays(stream.peer.id)
+        })
+    }
+
+    fn has_all(&self, owner: NodeId, stream: &Stream, extent: Extent) -> bool {
+        self.lacking(owner, stream) == Some(0)
+            && (extent == Extent::Backlog || stream.comparison.is_some_and(|it| it.is_final))
+    }
+
+    /// The nodes that stay, and had a served owner's messages at their last comparison.
+    pub fn heirs(&self, owner: NodeId, extent: Extent) -> impl Iterator<Item = NodeId> {
+        self.receivers(owner).filter(move |it| self.has_all(owner, it, extent)).map(|stream| stream.peer.id)
+    }
+
+    /// The nodes that have copies of an owner, as far as this node knows, each with whether it has all unfinished messages.
+    pub fn holders_of(&self, owner: NodeId) -> Vec<(NodeId, bool)> {
+        let Some(lane) = self.lanes.get(&owner) else {
+            return self
+                .owners
+                .get(&owner)
+                .iter()
+                .flat_map(|it| &it.peers)
+                .map(|node| (*node, false))
+                .collect();
+        };
+        let has_all = |(_, stream): (_, &Stream)| {
+            !matches!(stream.cargo[&owner], Share::Extra(_)) && self.has_all(owner, stream, Extent::Backlog)
+        };
+        lane.holders.iter().map(|node| (*node, self.stream_to(owner, *node).is_some_and(has_all))).collect()
+    }
+
+    /// The nodes that stay, and would take an owner's messages from this one.
+    pub(crate) fn possible_heirs(&self, owner: NodeId) -> impl Iterator<Item = NodeId> {
         let lane = if self.lanes.contains_key(&owner) { owner } else { self.facts.me };
-        let would_take = |node: &Node| {
+        let would_take = move |node: &&Node| {
             let id = node.peer.id;
             id != owner && self.stays(id) && !self.facts.is_full(id) && self.could_keep(lane, node)
         };
-        self.wishes.others > 0
-            && !self.facts.has_failed
-            && !self.facts.has_left
-            && self.facts.keepers().any(would_take)
+        self.facts.keepers().filter(would_take).map(|node| node.peer.id)
+    }
+
+    /// Whether this node can send copies to any of them.
+    pub fn has_heir(&self, owner: NodeId) -> bool {
+        self.sends_copies() && self.possible_heirs(owner).next().is_some()
+    }
+
+    /// Whether it can, or may once it has heard more.
+    pub fn may_get_heir(&self, owner: NodeId) -> bool {
+        self.has_heir(owner) || (self.sends_copies() && self.has_unknown_keeper(owner))
+    }
+
+    /// Whether any other node stays, or one that keeps copies may.
+    pub fn may_have_company(&self) -> bool {
+        let me = self.facts.me;
+        self.facts.nodes.keys().any(|id| *id != me && self.stays(*id)) || self.has_unknown_keeper(me)
+    }
+
+    const fn sends_copies(&self) -> bool {
+        self.wishes.others > 0 && !self.facts.has_failed && !self.facts.has_left
+    }
+
+    /// Whether a node that would keep an owner's copies may be running: it is down without a goodbye, or has yet to describe itself.
+    fn has_unknown_keeper(&self, owner: NodeId) -> bool {
+        let is_unknown = |node: &Node| match node.state {
+            MemberState::Alive | MemberState::Suspect => node.about.is_none(),
+            MemberState::Down => true,
+            MemberState::Left => false,
+        };
+        let mut others = self.facts.nodes.values().filter(|it| ![self.facts.me, owner].contains(&it.peer.id));
+        self.facts.is_new
+            || self.facts.misses_member
+            || others
+                .any(|node| is_unknown(node) && self.may_keep_copies(node) && !self.is_known_to_stop(node))
     }
 
     /// Whether another node works, and is not known to stop or to be drained.

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 
 use bruit_gossip::{NodeId, Peer};
 
-use crate::{Comparison, Round, Share, Time, congestion::Delays};
+use crate::{Comparison, Round, Share, Time, congestion::Delays, receivers::Transfer};
 
 /// A stream to a replica.
 #[derive(Debug)]
@@ -45,6 +45,7 @@ pub struct Stream {
 
     pub(crate) pace: Pace,
     pub(crate) delays: Delays,
+    pub(crate) transfer: Transfer,
     /// Whether its pace calls for a stand-in, as of the last step.
     pub(crate) is_slow: bool,
     /// Whether it has no room for more messages. That holds until the stream ends.
@@ -128,6 +129,7 @@ impl Stream {
             standing: ReleaseState::Stays,
             pace: Pace::default(),
             delays: Delays::default(),
+            transfer: Transfer::default(),
             is_slow: false,
             is_out_of_room: false,
             asked: Round::default(),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bruit_gossip::NodeId;
+
 use crate::{Control, Share, StreamId, Time};
 
 /// How long a turn lasts unless it is taken again. A replica that hangs holds up the others no longer than this.
@@ -15,9 +17,10 @@ pub(crate) struct Turn {
     until: Time,
 }
 
-/// The least goes first: unfinished messages before history, full replicas before extra ones, and then what is done soonest.
+/// The least goes first: what a stop waits for, unfinished messages before history, full replicas before extra ones, and then what is done soonest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
+    is_put_off: bool,
     is_history: bool,
     share: Share,
     bytes: u64,
@@ -27,16 +30,32 @@ impl Control {
     /// Whether a stream may send the next piece of the `bytes` that its replica lacks.
     #[doc(hidden)]
     pub fn take_turn(&mut self, now: Time, id: StreamId, is_history: bool, bytes: u64) -> bool {
-        let Some(&share) = self.streams.get(&id).and_then(|stream| stream.cargo.values().min()) else {
-            return false;
+        let Some(stream) = self.streams.get(&id) else { return false };
+        let Some(&share) = stream.cargo.values().min() else { return false };
+        let node = stream.peer.id;
+        let is_awaited = |owner: &NodeId| {
+            self.lanes.get(owner).is_some_and(|lane| !lane.trials.rules_out(node))
+                && (is_history || self.lacks_heir(*owner))
         };
-        let claim = Claim { is_history, share, bytes };
+        let is_put_off = self.is_stopping() && !(self.stays(node) && stream.cargo.keys().any(is_awaited));
+        if self.is_stopping() && !is_history {
+            self.streams.entry(id).and_modify(|stream| stream.transfer.advance(bytes));
+        }
+
+        let claim = Claim { is_put_off, is_history, share, bytes };
         let current = self.turn.filter(|turn| now < turn.until && self.streams.contains_key(&turn.stream));
         let is_granted = current.is_none_or(|turn| turn.stream == id || claim < turn.claim);
         if is_granted {
             self.turn = Some(Turn { stream: id, claim, until: now + TURN });
         }
         is_granted
+    }
+
+    /// The stream that has the turn, if it sends unfinished messages.
+    pub(crate) fn backlog_turn(&self) -> Option<StreamId> {
+        self.turn
+            .filter(|turn| !turn.claim.is_history && self.streams.contains_key(&turn.stream))
+            .map(|it| it.stream)
     }
 
     /// Note that a stream has nothing more to send.

@@ -4,7 +4,7 @@ use std::{io, sync::atomic::Ordering, time::Duration};
 
 use bruit_broker::{CatchUp, Chunk, Topic};
 use bruit_wire::TopicKey;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Milestone, PER_TOPIC, Sender, relayed::Relayed, window::Window};
 use crate::frames::put_records;
@@ -83,6 +83,7 @@ impl Sender {
         }
 
         self.replication.state.lock().control.end_turn(self.task.id);
+        self.replication.turn_ended.notify_waiters();
         self.task.bytes_left.store(0, Ordering::Relaxed);
         Ok(done)
     }
@@ -102,7 +103,7 @@ impl Sender {
     async fn await_turn(&self, lacking: Lacking, left: u64, patience: Duration) -> bool {
         let (replication, until) = (&self.replication, Instant::now() + patience);
         while Instant::now() < until {
-            let now = replication.clock.now();
+            let (now, ended) = (replication.clock.now(), replication.turn_ended.notified());
             if replication.state.lock().control.take_turn(
                 now,
                 self.task.id,
@@ -111,7 +112,7 @@ impl Sender {
             ) {
                 return true;
             }
-            sleep(TURN_LOOK).await;
+            let _ = timeout(TURN_LOOK, ended).await;
         }
         false
     }

@@ -104,6 +104,11 @@ fn why_stuck(source: &TopicName, why: &Refused) -> String {
     format!("messages of {source} have missed a route, and cannot take it yet: {why}")
 }
 
+fn unrouted_in(sources: &[(Arc<Topic>, Range<u64>)]) -> Vec<(TopicName, u64)> {
+    let count = |topic: &Topic, numbers: &Range<u64>| topic.published_between(numbers.start, numbers.end);
+    sources.iter().map(|(topic, numbers)| (topic.name().clone(), count(topic, numbers))).collect()
+}
+
 impl Recents {
     fn pop(&mut self) {
         self.bytes -= self.publishes.pop_front().map_or(0, |it| it.messages.bytes() + RECENT_OVERHEAD);
@@ -188,6 +193,7 @@ impl PublishRouter {
                 sources.push((topic, numbers));
             }
         }
+        self.mesh.set_unrouted(unrouted_in(&sources), None);
         CatchUp { routes, sources }
     }
 
@@ -211,8 +217,8 @@ impl PublishRouter {
             }
         }
 
-        self.mesh.set_route_obstacle(obstacle);
         sources.retain(|(topic, numbers)| !numbers.is_empty() && !topic.is_closed());
+        self.mesh.set_unrouted(unrouted_in(&sources), obstacle);
         if sources.is_empty() {
             self.mesh.finish_late_routes(&routes);
             return None;

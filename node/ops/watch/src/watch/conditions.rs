@@ -50,13 +50,14 @@ const CONDITIONS: [(&str, &str, Check); 17] = [
 ];
 
 /// The kinds of finding during which no further node should be stopped.
-const UNSAFE: [&str; 16] = [
+const UNSAFE: [&str; 17] = [
     "down",
     "stopped",
     "no_seed",
     "other_mesh",
     "lost",
     "missing",
+    "left_behind",
     "unserved",
     "at_risk",
     "one_zone",
@@ -70,7 +71,7 @@ const UNSAFE: [&str; 16] = [
 ];
 
 /// Those of them that say no more than that a node is away, with what only its own disk has.
-const ABSENCE: [&str; 3] = ["down", "stopped", "unserved"];
+const ABSENCE: [&str; 4] = ["down", "stopped", "unserved", "left_behind"];
 
 /// What a check has found.
 struct Outcome {

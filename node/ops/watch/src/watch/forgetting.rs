@@ -1,9 +1,9 @@
-//! Takes members that are gone off the lists, once nothing of them is left. Each would otherwise fail `health safe` for a day.
+//! Takes members that are gone off the lists, once nothing depends on them. Each would otherwise fail `health safe` for a day.
 //!
 //! | member | is unlisted | but not while |
 //! |---|---|---|
-//! | any | when its `--forget-after` has passed | a node has unfinished messages of it, or a node that may have some is awaited |
-//! | a sidecar that has died | at once, since its pod does not come back | the same, or while one of its messages may have had no copy |
+//! | any | when its `--forget-after` has passed | its unfinished messages are not served or lack a copy, or a node that may have some is awaited |
+//! | a sidecar that has died | at once, since its pod does not come back | a node has unfinished messages of it, or one of them may have had no copy |
 //!
 //! Nothing is destroyed by that. One that was only cut off joins again with all that it has taken meanwhile, and until its time has
 //! passed, the others keep messages for the channels that it may create. What is lost with a member is reported once it has
@@ -47,8 +47,7 @@ impl Watch {
             let topics = self.topics_of(view, *id);
             let is_answered_for = topics.is_empty() || self.is_taken_over(view, *id);
             if overdue.contains(id) {
-                // Gossip tells of a backlog, which saves asking all nodes for as long as that lasts.
-                return view.failover_nodes(*id).next().is_none() && (is_answered_for || is_whole);
+                return is_answered_for || is_whole;
             }
             let has_died =
                 view.member(*id).is_some_and(|it| it.state == MemberState::Down && is_sidecar(view, it));
@@ -58,7 +57,11 @@ impl Watch {
                 && topics.iter().all(|it| self.broker.replicates(it.as_str()))
         });
 
-        let finished = self.without_backlog(away).await.into_iter();
+        // Gossip tells who serves a backlog, which saves asking all nodes for as long as that lacks a copy.
+        let servers =
+            Vec::from_iter(away.iter().flat_map(|id| view.failover_nodes(*id)).map(|it| it.peer.id));
+        let away = self.not_needed(Who::Only(&servers), away, &overdue).await;
+        let finished = self.not_needed(Who::All, away, &overdue).await.into_iter();
         let (due, early): (Vec<_>, Vec<_>) = finished.partition(|id| overdue.contains(id));
         for id in due.into_iter().chain(self.without_uncopied(early).await) {
             let host = view.member(id).and_then(|it| it.about.as_ref()).map_or("", |about| &about.hostname);
@@ -84,21 +87,32 @@ impl Watch {
         }
     }
 
-    /// Those of which no node has unfinished messages. That takes a response from every live member, which also shows that this
-    /// node is not just being cut off.
-    async fn without_backlog(&self, mut away: Vec<NodeId>) -> Vec<NodeId> {
+    /// Those of which the nodes that are `asked` have no unfinished messages. For one that is `overdue`, it is enough that they are
+    /// served and have all their copies. A response from every live member also shows that this node is not just being cut off.
+    async fn not_needed(
+        &self,
+        asked: Who<'_>,
+        mut away: Vec<NodeId>,
+        overdue: &BTreeSet<NodeId>,
+    ) -> Vec<NodeId> {
         if away.is_empty() {
             return away;
         }
-        let answers = self.mesh.request(Who::All, &QueuesRequest::Backlog, NORMAL).await;
+        let answers = self.mesh.request(asked, &QueuesRequest::Backlog, NORMAL).await;
         if !answers.missing.is_empty() {
             return Vec::new();
         }
 
-        let reports = answers.nodes.into_iter().map(|node| node.value).chain([self.backlog()]);
-        let with_backlog =
-            BTreeSet::from_iter(reports.flat_map(|report| report.owners).map(|owner| owner.node));
-        away.retain(|id| !with_backlog.contains(id));
+        let (mut kept, mut served, mut exposed) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        for report in answers.nodes.into_iter().map(|node| node.value).chain([self.backlog()]) {
+            for owner in report.owners {
+                kept.insert(owner.node);
+                served.extend(owner.handed_out.then_some(owner.node));
+                exposed.extend((owner.handed_out && report.exposed > 0).then_some(owner.node));
+            }
+        }
+        let is_safe = |id: &NodeId| overdue.contains(id) && served.contains(id) && !exposed.contains(id);
+        away.retain(|id| !kept.contains(id) || is_safe(id));
         away
     }
 

@@ -62,7 +62,10 @@ impl Watch {
                             gives them up.";
         }
         // This lock must not be held while that of the neighbours is taken.
-        let sought = self.vanished.lock().findings();
+        let mut sought = self.vanished.lock().findings();
+        let (left_behind, just_left_behind) = self.left_behind();
+        incidents.extend(left_behind);
+        sought.extend(just_left_behind);
         Lapses {
             at_risk: lapse(Kind::AtRisk, at_risk),
             one_zone: lapse(Kind::OneZone, in_one_zone),

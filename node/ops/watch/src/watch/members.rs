@@ -36,6 +36,7 @@ impl Watch {
                 is_silent: self.mesh.is_silent(id) && !view.lacks(id, Capability::Sqs),
                 is_unserved,
                 keeps_copies: keeps_copies(view, member),
+                temporary_ms: view.is_temporary(id).then(|| millis(view.forget_after(id))),
                 drops_headers: view.lacks(id, Capability::Headers),
                 ignores: self.ignored_by(view, id),
                 homeless: if why.is_empty() { Vec::new() } else { self.homes_of(view, id) },

@@ -5,7 +5,7 @@
 //! of that, with the help of `lapses` for copies and `members` for absent nodes, and yields [`findings`].
 //! [`extras`] has what only the map and the wall need.
 //! `neighbours` keeps the backlog of a dead node in view, and `pasts` its charts. `searches` asks replicas for what is `sought` of it,
-//! `forgetting` takes it off the lists, `vanished` and `restores` account for it,
+//! `forgetting` takes it off the lists, `vanished`, `left_behind` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
 //! `problems` turn what changes into events. [`callers`] lists the clients that keep no connection, with their `worker_stats`.
 //! `buffers` keeps the reports of buffering sidecars. `folding` makes one row of all `broadcast` channels.
@@ -31,6 +31,7 @@ mod folding;
 mod forgetting;
 mod incidents;
 mod lapses;
+mod left_behind;
 mod lone_oks;
 mod measure;
 mod members;
@@ -120,6 +121,8 @@ pub struct Watch {
     neighbours: Mutex<BTreeMap<NodeId, Neighbour>>,
     onsets: Mutex<Onsets>,
     vanished: Mutex<Vanished>,
+    /// What nodes have left behind as they stopped, if this is the node that looks for it.
+    cases: Mutex<left_behind::Cases>,
     restores: Mutex<Restores>,
     incidents: Mutex<Incidents>,
     secrets: OnceLock<secrets::Secrets>,
@@ -162,6 +165,7 @@ impl Watch {
             neighbours: Mutex::default(),
             onsets: Mutex::default(),
             vanished: Mutex::default(),
+            cases: Mutex::default(),
             restores: Mutex::default(),
             incidents: Mutex::default(),
             secrets: OnceLock::new(),

@@ -12,6 +12,7 @@ use super::{
     Watch,
     findings::{Finding, Severity},
     incidents::is_incident,
+    left_behind::LEFT_BEHIND,
     membership::reporter,
     report::HostFigures,
     snapshot::{Snapshot, disambiguate},
@@ -80,7 +81,8 @@ impl Problems {
         });
         for (key, event) in current {
             // Many nodes may find the same about another one.
-            let is_mine = event.subject.parse().ok().is_none_or(|other| reporter(&view, other) == view.me());
+            let is_mine = event.finding == LEFT_BEHIND
+                || event.subject.parse().ok().is_none_or(|other| reporter(&view, other) == view.me());
             if is_mine && (self.0.len() < OPEN_MAX || event.topic.is_empty()) {
                 let began = Event { at_ms: now_ms, ..event };
                 watch.events.record(began.clone());
@@ -172,6 +174,7 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
         "push_paused" => format!("{node} no longer waits for its application"),
         "push_failing" => format!("{node} no longer gets only failures from its application"),
         "unserved" => format!("{node} no longer has messages that wait for a node to serve them"),
+        "left_behind" => format!("the search for what {node} has left behind has ended"),
         "stopped" => format!("{node} is no longer awaited"),
         "no_seed" => format!("{node} no longer looks for its mesh"),
         "other_mesh" => format!("{node} no longer stays out of a mesh"),

@@ -395,7 +395,7 @@ pub(crate) struct Lapses {
     /// Messages whose copies are all in this node's zone, although another one could have them.
     pub(crate) one_zone: Option<Lapse>,
     pub(crate) unserved: Vec<Unserved>,
-    /// Losses and damage that nobody has dismissed.
+    /// Losses and damage that nobody has dismissed, and what stops have left behind.
     pub(crate) incidents: Vec<Finding>,
     /// Nodes that have just vanished, and whose copies this one is looking for.
     pub(crate) sought: Vec<Finding>,

@@ -50,6 +50,7 @@ impl Watch {
         loop {
             self.env.tick(OFTEN).await;
             self.search_for_neighbours().await;
+            self.search_for_left_behind().await;
             self.search_for_losses().await;
         }
     }

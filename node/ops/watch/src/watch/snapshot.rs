@@ -158,6 +158,9 @@ pub struct NodeRow {
     pub(crate) takes_messages: bool,
     #[serde(skip)]
     pub(crate) keeps_copies: bool,
+    /// For how long it is awaited once it is gone, if it has said that its host does not come back.
+    #[serde(skip)]
+    pub(crate) temporary_ms: Option<u64>,
     /// Whether it stores copies without their headers.
     #[serde(skip)]
     pub(crate) drops_headers: bool,

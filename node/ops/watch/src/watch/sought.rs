@@ -49,6 +49,11 @@ impl Search {
         Self { owner, sought, replicas, answers: BTreeMap::new(), began: now, due: now }
     }
 
+    /// In how many topics it looks.
+    pub(super) fn topics(&self) -> usize {
+        self.sought.len()
+    }
+
     pub(super) fn is_due(&self) -> bool {
         !self.sought.is_empty() && self.due <= Instant::now()
     }

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::events::event::{Event, Level};
 
-const MESSAGES_LOST: &str = "messages_lost";
+pub(super) const MESSAGES_LOST: &str = "messages_lost";
 /// The time between the turns of two nodes.
 const TURN: Duration = Duration::from_millis(500);
 /// How long a search is repeated while some node does not answer, and at which intervals.
@@ -56,7 +56,7 @@ struct Case {
     /// How it went, as the rest of a sentence.
     fate: &'static str,
     is_forgotten: bool,
-    /// Whether it has stopped in order. It has then passed on what it served for others, or reported what it could not.
+    /// Whether it has stopped in order. It has then passed on what it served for others, or said what it has [left behind](super::left_behind).
     has_stopped: bool,
     /// Whether it had topics, and whether some of them are not replicated.
     had_topics: bool,
@@ -69,6 +69,11 @@ impl Vanished {
     /// The last life of a member that has yet to be accounted for.
     pub(super) fn life_of(&self, id: NodeId) -> Option<Peer> {
         self.cases.get(&id).map(|case| case.peer)
+    }
+
+    /// Keep up the search for a recorded loss, which a node that returns may disprove.
+    pub(super) fn go_on_with(&mut self, search: Search) {
+        self.searches.insert(search.owner, search);
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {
@@ -214,9 +219,14 @@ impl Watch {
         let lapses = || reports.iter().filter_map(|report| report.lapses.as_ref());
         let is_recorded = |owner: NodeId| {
             let mut incidents = lapses().flat_map(|lapses| &lapses.incidents);
-            incidents.any(|finding| {
-                Class::of(&finding.kind) == Class::Loss && finding.at.last() == Some(&owner.to_string())
-            })
+            // What a stop has left behind is counted there, except for the topics that are not replicated.
+            let is_left_behind = self.mesh.left_behind().keys().any(|it| it.owner == owner);
+            (is_left_behind && !(owner == id && case.had_uncopied_topics))
+                || incidents.any(|it| {
+                    it.dismissible
+                        && Class::of(&it.kind) == Class::Loss
+                        && it.at.last() == Some(&owner.to_string())
+                })
         };
         let is_kept = |owner| {
             is_announced(owner)

@@ -182,8 +182,10 @@ pub(crate) async fn spread(changes: &Arc<Changes>, news: Excerpt) -> Vec<Missing
 }
 
 async fn await_followers(changes: &Changes, round: Round) -> Vec<Missing> {
-    // The node may be stopping.
-    let _ = timeout(PREPARED_BY, changes.follow_policies()).await;
+    // A node that has exited follows no policies, and one may exit meanwhile.
+    if !changes.core.broker.has_exited() {
+        let _ = timeout(PREPARED_BY, changes.follow_policies()).await;
+    }
     round.close().await.missing
 }
 

@@ -1,10 +1,41 @@
+use std::collections::BTreeMap;
+
 use super::*;
 
 impl Scene {
     fn stop(&mut self) {
-        self.control.begin_stop();
+        self.control.begin_stop(self.facts.now + Duration::from_secs(15));
         self.control.close();
         self.wait(0);
+    }
+
+    fn fate(&self, owner: NodeId) -> Fate {
+        self.control.fate(owner, Extent::Backlog)
+    }
+
+    /// For so many ms, have the streams of this node catch up as far as they get the turn. Each node has its `rates` in bytes
+    /// per ms, and so many bytes `left`.
+    fn transfer(&mut self, ms: u64, rates: &[(NodeId, u64)], left: &mut BTreeMap<NodeId, u64>) {
+        for _ in 0..ms / 100 {
+            for (node, rate) in rates.iter().copied() {
+                let bytes = left.get_mut(&node).unwrap();
+                let Some((id, stream)) = self.stream(ME, node).filter(|(_, it)| it.cargo[&ME] == Share::Full)
+                else {
+                    continue;
+                };
+                if !stream.is_described() {
+                    self.shake_hands(ME, node);
+                    self.compare(ME, node, *bytes, 0);
+                } else if *bytes > 0 && self.control.take_turn(self.facts.now, id, false, *bytes) {
+                    *bytes = bytes.saturating_sub(100 * rate);
+                    if *bytes == 0 {
+                        self.control.end_turn(id);
+                        self.compare(ME, node, 0, 0);
+                    }
+                }
+            }
+            self.wait(100);
+        }
     }
 
     fn hear_of_stop(&mut self, id: NodeId) {
@@ -34,11 +65,11 @@ fn a_restart_needs_one_new_comparison_and_no_other_node() {
     let mut scene = Scene::new(&[replica, other]);
     scene.complete(ME, replica);
     scene.stop();
-    assert_eq!(scene.control.fate(ME), Fate::Pending, "the replica may have died since");
+    assert_eq!(scene.fate(ME), Fate::Pending, "the replica may have died since");
     assert!(scene.control.wants_comparison(scene.stream(ME, replica).unwrap().1));
 
     scene.compare(ME, replica, 0, 0);
-    assert_eq!((scene.control.fate(ME), scene.share(ME, other)), (Fate::Safe, None));
+    assert_eq!((scene.fate(ME), scene.share(ME, other)), (Fate::Safe, None));
 }
 
 #[test]
@@ -63,13 +94,13 @@ fn each_replica_that_stops_too_is_followed_by_the_next_and_is_not_released() {
     for node in [first, second] {
         scene.complete(ME, node);
         scene.hear_of_stop(node);
-        assert_eq!(scene.control.fate(ME), Fate::Pending);
+        assert_eq!(scene.fate(ME), Fate::Pending);
     }
     scene.shake_hands(ME, third);
     scene.compare(ME, third, 7, 0);
-    assert_eq!(scene.control.fate(ME), Fate::Pending);
+    assert_eq!(scene.fate(ME), Fate::Pending);
     scene.compare(ME, third, 0, 0);
-    assert_eq!((scene.control.fate(ME), scene.standing(ME, first)), (Fate::Safe, ReleaseState::Stays));
+    assert_eq!((scene.fate(ME), scene.standing(ME, first)), (Fate::Safe, ReleaseState::Stays));
 }
 
 #[test]
@@ -78,7 +109,7 @@ fn nothing_is_awaited_if_no_node_could_take_the_messages() {
     let hindrances: [fn(&mut Scene, NodeId); 6] = [
         Scene::hear_of_stop,
         Scene::drain,
-        |scene, node| scene.set_state(node, MemberState::Down),
+        |scene, node| scene.set_state(node, MemberState::Left),
         |scene, node| scene.end(ME, node, End::Refused),
         |scene, _| scene.facts.has_failed = true,
         |scene, node| {
@@ -90,7 +121,7 @@ fn nothing_is_awaited_if_no_node_could_take_the_messages() {
         let mut scene = Scene::new(&[other]);
         hinder(&mut scene, other);
         scene.stop();
-        assert_eq!(scene.control.fate(ME), Fate::Stranded, "case {number}");
+        assert_eq!(scene.fate(ME), Fate::Stranded, "case {number}");
     }
 }
 
@@ -102,21 +133,21 @@ fn a_stop_ends_with_the_next_start() {
     scene.join(other, "");
     scene.stop();
     scene.complete(ME, other);
-    assert_eq!(scene.control.fate(ME), Fate::Safe);
+    assert_eq!(scene.fate(ME), Fate::Safe);
 }
 
 #[test]
 fn a_replica_waits_for_its_servers_word_unless_that_is_an_earlier_release() {
     let (mut scene, stream) = Scene::following(&[]);
     scene.stop();
-    assert_eq!(scene.control.fate(OWNER), Fate::Pending);
+    assert_eq!(scene.fate(OWNER), Fate::Pending);
     scene.control.relieved(stream);
-    assert_eq!(scene.control.fate(OWNER), Fate::Safe);
+    assert_eq!(scene.fate(OWNER), Fate::Safe);
 
     let (mut scene, _) = Scene::following(&[]);
     scene.node(OWNER).capabilities = Some(Capabilities::NONE);
     scene.stop();
-    assert_eq!(scene.control.fate(OWNER), Fate::Safe);
+    assert_eq!(scene.fate(OWNER), Fate::Safe);
 }
 
 #[test]
@@ -134,10 +165,10 @@ fn a_replica_that_stops_takes_over_at_once_to_pass_a_backlog_on() {
     let (mut scene, stream) = Scene::following(&[heir]);
     scene.stop();
     scene.lose_owner(stream, Left::Backlog);
-    assert_eq!(scene.control.fate(OWNER), Fate::Pending);
+    assert_eq!(scene.fate(OWNER), Fate::Pending);
     assert!(scene.takes_over(Left::Backlog));
     scene.complete(OWNER, heir);
-    assert_eq!(scene.control.fate(OWNER), Fate::Safe);
+    assert_eq!(scene.fate(OWNER), Fate::Safe);
 }
 
 #[test]
@@ -152,7 +183,7 @@ fn it_does_not_if_nothing_is_left_or_nobody_stays() {
     scene.hear_of_stop(heir);
     scene.stop();
     scene.lose_owner(stream, Left::Backlog);
-    assert_eq!((scene.is_taking_over(), scene.control.fate(OWNER)), (false, Fate::Stranded));
+    assert_eq!((scene.is_taking_over(), scene.fate(OWNER)), (false, Fate::Stranded));
 }
 
 #[test]
@@ -160,9 +191,9 @@ fn an_owner_whose_stream_has_ended_counts_as_staying_only_once_gossip_has_had_it
     let (mut scene, stream) = Scene::following(&ranked::<1>(OWNER));
     scene.control.inbound_ended(stream);
     scene.stop();
-    assert_eq!(scene.time_until(|it| it.control.fate(OWNER) == Fate::Safe), 5000);
+    assert_eq!(scene.time_until(|it| it.fate(OWNER) == Fate::Safe), 5000);
     scene.hear_of_stop(OWNER);
-    assert_eq!(scene.control.fate(OWNER), Fate::Pending);
+    assert_eq!(scene.fate(OWNER), Fate::Pending);
 }
 
 #[test]
@@ -174,4 +205,100 @@ fn a_drain_does_not_count_on_a_replica_that_stops() {
     assert!(scene.control.safety(ME).unwrap().has_backlog());
     scene.hear_of_stop(replica);
     assert!(!scene.control.safety(ME).unwrap().has_backlog());
+}
+
+#[test]
+fn a_node_that_may_be_running_is_awaited() {
+    let [other] = ranked(ME);
+    let doubts: [fn(&mut Scene, NodeId); 4] = [
+        |scene, node| scene.set_state(node, MemberState::Down),
+        |scene, node| scene.node(node).about = None,
+        |scene, node| (_, scene.facts.is_new) = (scene.facts.nodes.remove(&node), true),
+        |scene, node| (_, scene.facts.misses_member) = (scene.facts.nodes.remove(&node), true),
+    ];
+    for (number, doubt) in doubts.into_iter().enumerate() {
+        let mut scene = Scene::new(&[other]);
+        doubt(&mut scene, other);
+        scene.stop();
+        scene.wait(14_000);
+        assert_eq!(
+            (scene.fate(ME), scene.control.may_have_company()),
+            (Fate::Pending, true),
+            "case {number}"
+        );
+    }
+}
+
+#[test]
+fn a_node_that_is_down_is_not_awaited_if_it_has_announced_its_stop_or_keeps_no_copies() {
+    let [other] = ranked(ME);
+    let knowledge: [fn(&mut Scene, NodeId); 2] = [Scene::hear_of_stop, |scene, node| {
+        scene.node(node).storage = Some(Storage { holds_copies: false, ..WORKS })
+    }];
+    for know in knowledge {
+        let mut scene = Scene::new(&[other]);
+        know(&mut scene, other);
+        scene.set_state(other, MemberState::Down);
+        scene.stop();
+        assert_eq!((scene.fate(ME), scene.control.may_have_company()), (Fate::Stranded, false));
+    }
+}
+
+#[test]
+fn the_empty_copies_of_a_home_are_passed_on_and_those_of_another_owner_are_not() {
+    for is_home in [true, false] {
+        let [heir] = ranked(OWNER);
+        let (mut scene, stream) = Scene::following(&[heir]);
+        scene.facts.homes.extend(is_home.then_some(OWNER));
+        scene.stop();
+        scene.lose_owner(stream, Left::Nothing);
+        assert_eq!(scene.takes_over(Left::Nothing), is_home);
+        assert_eq!(scene.share(OWNER, heir), is_home.then_some(Share::Full));
+    }
+}
+
+#[test]
+fn the_keys_of_a_home_need_its_history() {
+    let [replica] = ranked(ME);
+    let mut scene = Scene::new(&[replica]);
+    scene.shake_hands(ME, replica);
+    scene.stop();
+    let (round, _) = scene.control.begin_comparison(scene.stream(ME, replica).unwrap().0);
+    scene.report(
+        ME,
+        replica,
+        Progress::Compared(Comparison { round, backlog: 0, history: 9, is_final: false }),
+    );
+    assert_eq!(
+        [Extent::Backlog, Extent::History].map(|it| scene.control.fate(ME, it)),
+        [Fate::Safe, Fate::Pending]
+    );
+    scene.compare(ME, replica, 0, 0);
+    assert_eq!(scene.control.fate(ME, Extent::History), Fate::Safe);
+}
+
+/// The fate of 40 MB after 15 s, and how many MB each of four nodes has got at these rates in kB/s.
+fn after_a_stop_with(rates: [u64; 4]) -> (Fate, [u64; 4]) {
+    const BYTES: u64 = 40_000_000;
+    let nodes: [NodeId; 4] = ranked(ME);
+    let mut scene = Scene::new(&nodes);
+    scene.stop();
+    let mut left = BTreeMap::from(nodes.map(|node| (node, BYTES)));
+    scene.transfer(15_000, &Vec::from_iter(nodes.into_iter().zip(rates)), &mut left);
+    (scene.fate(ME), nodes.map(|node| (BYTES - left[&node]) / 1_000_000))
+}
+
+#[test]
+fn a_stop_leaves_only_receivers_that_cannot_meet_its_deadline() {
+    assert_eq!(after_a_stop_with([4000, 50_000, 50_000, 50_000]), (Fate::Safe, [40, 0, 0, 0]));
+    assert_eq!(after_a_stop_with([1000, 50_000, 50_000, 50_000]), (Fate::Safe, [1, 40, 0, 0]));
+    assert_eq!(after_a_stop_with([1000, 0, 50_000, 50_000]), (Fate::Safe, [1, 0, 40, 0]));
+}
+
+#[test]
+fn if_its_own_line_is_the_limit_one_receiver_gets_nearly_all_the_time() {
+    let (fate, mut sent) = after_a_stop_with([1000; 4]);
+    sent.sort_unstable();
+    assert_eq!((fate, &sent[..3]), (Fate::Pending, &[0, 1, 1][..]));
+    assert!(sent[3] >= 12, "{sent:?}");
 }

@@ -14,6 +14,8 @@ use crate::watch::{
 
 /// Clocks may be this far apart; an answer takes up to a second.
 const SKEW_MS: u64 = 2_000;
+/// How long after its `--forget-after` the mesh may take to forget a host.
+const FORGETTING_MS: u64 = 60_000;
 /// Two versions are usual while a mesh is upgraded.
 pub(super) const UPGRADE_MS: u64 = 86_400_000;
 
@@ -43,7 +45,15 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
         let served = serving(mesh, &node.id)
             .map(|(host, messages)| format!(" {host} serves its {} unread messages.", count(messages)));
         let (served, age) = (served.unwrap_or_default(), Some(mesh.age(node)));
-        if node.state == "down" {
+        let is_going = node.temporary_ms.filter(|limit| mesh.age(node) < limit + FORGETTING_MS);
+        if let Some(limit_ms) = is_going {
+            // Such hosts go all the time. Other conditions fail if their messages are in danger.
+            let (kind, how) =
+                if node.state == "down" { ("down", "is down") } else { ("stopped", "has left") };
+            let says =
+                format!("{how}.{served} It is forgotten once it has been away for {}.", span(limit_ms));
+            outcome.pending.push(node.finding(Severity::Warn, kind, says, age));
+        } else if node.state == "down" {
             let says = format!("is down.{served} {}", how_to_forget(mesh, node));
             outcome.findings.push(node.finding(Severity::Bad, "down", says, age));
         } else {
