@@ -7,6 +7,8 @@ services:
     network_mode: host
     # A node that has retired is started again, and idles outside the mesh.
     restart: unless-stopped
+    # The node passes on its last copies before it ends. Keep this above its --stop-timeout: Docker's default is 10 s.
+    stop_grace_period: 90s
     read_only: true
     cap_drop: [ALL]
     volumes: [data:/data]

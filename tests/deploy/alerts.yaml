@@ -10,8 +10,8 @@ tests:
       - {series: 'bruit_condition_fails{job="b",instance="a",condition="zones"}', values: 0x20 1x40}
       - {series: 'bruit_condition_fails{job="b",instance="a",condition="consumers"}', values: 1x60}
       - {series: 'bruit_healthy{job="b",instance="a"}', values: 1x20 0x40}
-      - {series: 'bruit_mesh_members{job="b",instance="a",state="down"}', values: 0x20 1x40}
-      - {series: 'bruit_mesh_members{job="b",instance="a",state="alive"}', values: 3x60}
+      - {series: 'bruit_mesh_permanent_members{job="b",instance="a",state="down"}', values: 0x20 1x40}
+      - {series: 'bruit_mesh_permanent_members{job="b",instance="a",state="alive"}', values: 3x60}
       - {series: 'bruit_copies_at_risk{job="b",instance="a"}', values: 0x15 9x45}
       - {series: 'bruit_journal_damaged_records{job="b",instance="a"}', values: 0x20 1x40}
       - {series: 'bruit_trouble{job="b",instance="a",topic="t",channel="c",trouble="behind"}', values: _x18 1x42}
@@ -50,7 +50,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, job: b}
-            exp_annotations: {summary: "A node is down. `bruit members` names it."}
+            exp_annotations: {summary: "A permanent node is down. `bruit members` names it."}
       - {alertname: BruitMessagesAtRisk, eval_time: 20m}
       - alertname: BruitMessagesAtRisk
         eval_time: 50m
@@ -99,20 +99,35 @@ tests:
       - {series: 'up{job="other",instance="x"}', values: 1x20 stale}
       - {series: 'up{job="b",instance="a"}', values: 1x60 stale}
       - {series: 'bruit_build_info{job="b",instance="a"}', values: 1x60 stale}
-      - {series: 'bruit_mesh_members{job="b",instance="a",state="alive"}', values: 3x15 2x44 stale}
+      - {series: 'bruit_mesh_permanent_members{job="b",instance="a",state="alive"}', values: 3x15 2x44 stale}
     alert_rule_test:
       - {alertname: BruitFewerNodes, eval_time: 20m}
       - alertname: BruitFewerNodes
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, job: b}
-            exp_annotations: {summary: "Fewer nodes are alive than within the last hour. See `bruit members`."}
+            exp_annotations: {summary: "Fewer permanent nodes are alive than within the last hour. See `bruit members`."}
       - {alertname: BruitAbsent, eval_time: 50m}
       - alertname: BruitAbsent
         eval_time: 2h
         exp_alerts:
           - exp_labels: {severity: critical, job: b}
             exp_annotations: {summary: "No node of b answers."}
+  # An autoscaled host and a permanent one vanish, and discovery still lists both.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="b",instance="scaled"}', values: 1x2 0x10}
+      - {series: 'bruit_build_info{job="b",instance="scaled"}', values: 1x2 stale}
+      - {series: 'bruit_mesh_temporary{job="b",instance="scaled"}', values: 1x2 stale}
+      - {series: 'up{job="b",instance="a"}', values: 1x2 0x10}
+      - {series: 'bruit_build_info{job="b",instance="a"}', values: 1x2 stale}
+      - {series: 'bruit_mesh_temporary{job="b",instance="a"}', values: 0x2 stale}
+    alert_rule_test:
+      - alertname: BruitUnreachable
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: b, instance: a}
+            exp_annotations: {summary: "a does not answer."}
   # A node stays unreachable for more than a day.
   - interval: 1m
     input_series:

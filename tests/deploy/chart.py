@@ -20,6 +20,7 @@ ENV = {name: value for name, value in os.environ.items() if not name.lower().end
 SIDECAR = {"mode": "sidecar", "app": {"podSpec": {"containers": [{"name": "app", "image": "app"}]}}}
 TOKEN_SIDECAR = SIDECAR | {"app": SIDECAR["app"] | {"tokenSecretName": "shop", "tls": False}}
 ACCOUNTS = {"serviceAccounts": {"enabled": True, "issuer": "https://issuer.test"}}
+EVICTION = {"cluster-autoscaler.kubernetes.io/enable-ds-eviction": "true"}
 KINDS = {
     "v1": ["Namespace", "Service", "ServiceAccount"],
     "apps/v1": ["DaemonSet", "Deployment", "StatefulSet"],
@@ -127,8 +128,8 @@ class Reachable(unittest.TestCase):
     def test_consumers_reach_a_node_that_refuses_publishes(self) -> None:
         release = render(SIDECAR)
         consumers, publishers = (release[f"Service/{name}"]["spec"] for name in ["queue-consumers", "queue"])
-        self.assertEqual(consumers, publishers | {"publishNotReadyAddresses": True})
-        self.assertEqual(node(pods(release)["StatefulSet"])["readinessProbe"]["httpGet"]["path"], "/health/ready")
+        self.assertEqual(consumers, publishers)
+        self.assertEqual(node(pods(release)["StatefulSet"])["readinessProbe"]["httpGet"]["path"], "/health/ready?consumers=true")
         self.assertNotIn("readinessProbe", node(pods(release)["Deployment"]))
         on_host = node(pods(render({"mode": "daemonset"}))["DaemonSet"])
         self.assertEqual(on_host["readinessProbe"]["httpGet"]["path"], "/health/startup")
@@ -139,9 +140,24 @@ class Reachable(unittest.TestCase):
             self.assertEqual(strategy, {"rollingUpdate": {"maxUnavailable": allowed}})
 
     def test_a_node_of_a_daemonset_has_the_grace_period_to_pass_its_copies_on(self) -> None:
-        cases = [([], "290s"), (["--set=terminationGracePeriodSeconds=30"], "20s"), (["--set=settings.stop_timeout=1m"], "1m")]
-        for flags, limit in [*cases, (["--set=terminationGracePeriodSeconds=10"], "15s")]:
+        cases = [([], "280s"), (["--set=terminationGracePeriodSeconds=30"], "13s"), (["--set=settings.stop_timeout=1m"], "1m")]
+        for flags, limit in [*cases, (["--kube-version=1.29.0"], "290s")]:
             self.assertEqual(setting(render({"mode": "daemonset"}, *flags), "stop-timeout"), {limit})
+
+    def test_a_node_of_a_daemonset_is_evicted_and_stops_after_the_other_pods(self) -> None:
+        def pod(*flags: str) -> dict:
+            return pods(render({"mode": "daemonset"}, *flags))["DaemonSet"]
+
+        self.assertEqual(node(pod())["lifecycle"], {"preStop": {"sleep": {"seconds": 10}}})
+        self.assertNotIn("lifecycle", node(pod("--kube-version=1.29.0")), "it would refuse the hook")
+        self.assertEqual(pod()["metadata"]["annotations"], EVICTION)
+        own = dict.fromkeys(EVICTION, "false")
+        self.assertEqual(pods(render({"mode": "daemonset", "podAnnotations": own}))["DaemonSet"]["metadata"]["annotations"], own)
+
+    def test_only_nodes_get_the_priority_class(self) -> None:
+        for mode, classes in [({"mode": "daemonset"}, {"DaemonSet": "late"}), (SIDECAR, {"StatefulSet": "late", "Deployment": None})]:
+            rendered = pods(render(mode | {"priorityClassName": "late"}))
+            self.assertEqual({kind: pod["spec"].get("priorityClassName") for kind, pod in rendered.items()}, classes)
 
     def test_the_headless_service_declares_the_tcp_ports_of_a_node(self) -> None:
         ports = render({})["Service/queue-mesh"]["spec"]["ports"]
@@ -242,7 +258,7 @@ class Manual(unittest.TestCase):
         self.assertEqual(len(examples), len(modes))
         for values, mode in zip(map(yaml.safe_load, examples), modes):
             for pod in pods(render(values | mode)).values():
-                self.assertEqual(pod["metadata"]["annotations"], values["podAnnotations"])
+                self.assertEqual(pod["metadata"]["annotations"] | EVICTION, values["podAnnotations"] | EVICTION)
 
 
 class ServiceMeshes(unittest.TestCase):

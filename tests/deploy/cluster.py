@@ -10,6 +10,7 @@ import re
 import signal
 import ssl
 import sys
+import time
 import urllib.request
 from pathlib import Path
 
@@ -79,7 +80,7 @@ class Cluster:
             for service in pod.api("api/v1", "services")["items"]:
                 name, spec = service["metadata"]["name"], service["spec"]
                 assert name != "bruit-mesh" or spec["clusterIP"] == "None"
-                if spec.get("publishNotReadyAddresses") and spec["selector"].items() <= pod.labels.items():
+                if name.endswith(("-mesh", "-consumers")) and spec["selector"].items() <= pod.labels.items():
                     lines.append(f"{pod.address} {name}.{pod.namespace}.{DOMAIN}\n")
         Path("hosts").write_text("".join(lines))
         self.dns.send_signal(signal.SIGHUP)
@@ -200,7 +201,9 @@ class Pod:
         """Return what the hook has printed."""
         self.is_endpoint, said = False, ""
         if "lifecycle" in self.container and how == signal.SIGTERM:
-            said = self.exec(" ".join(self.container["lifecycle"]["preStop"]["exec"]["command"]))
+            hook = self.container["lifecycle"]["preStop"]
+            time.sleep(hook.get("sleep", {}).get("seconds", 0))
+            said = self.exec(" ".join(hook["exec"]["command"])) if "exec" in hook else ""
         self.stop(how)
         sh(f"ip link delete {self.root}")
         del self.cluster.pods[self.name]

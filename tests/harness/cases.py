@@ -85,10 +85,10 @@ class Case(unittest.TestCase):
         self.addCleanup(server.shutdown)
         return f"127.0.0.1:{server.server_port}", seen
 
-    def host(self, name: str, hosts: str = "") -> list[str]:
+    def host(self, name: str, hosts: str = "", lifetime: float = 600) -> list[str]:
         """Make a host with its own name, hosts file and an `eth0` on the bridge. Returns the words that enter it."""
         (self.dir / f"{name}.hosts").write_text(f"127.0.0.1 localhost\n{hosts}\n")
-        setup = f"mount --bind {name}.hosts /etc/hosts; hostname {name}; ip link set lo up; echo made; exec sleep 600"
+        setup = f"mount --bind {name}.hosts /etc/hosts; hostname {name}; ip link set lo up; echo made; exec sleep {lifetime}"
         keeper = self.start("unshare", "--net", "--mount", "--uts", "sh", "-ec", setup)
         keeper.says("made")
         self.sh(f"ip link add {name} master lan up type veth peer name eth0 netns {keeper.pid}")

@@ -61,6 +61,8 @@ resources:
   requests: {cpu: 100m, memory: 128Mi}
 nodeSelector: {}
 tolerations: []
+# For the nodes' pods. With system-node-critical, a kubelet's graceful shutdown stops them after ordinary pods.
+priorityClassName: ""
 # How long a node that goes for good may take to hand over its messages, and one that restarts may wait until that is safe.
 terminationGracePeriodSeconds: 300
 

@@ -225,6 +225,28 @@ fn the_charts_containers_serve_only_those_that_were_let_in() {
 }
 
 #[test]
+fn every_supervisor_gives_the_node_its_time_to_stop() {
+    if !lacks(&["helm", "kubernetes-validate"]) {
+        python("grace_periods.py");
+    }
+}
+
+#[test]
+fn rollouts_and_services_allow_for_dead_hosts_under_the_real_controllers() {
+    let programs = ["helm", "kubernetes-validate", "kube-controller-manager", "curl", "openssl"];
+    if !lacks(&programs) && !needs::lacks(&[Need::Namespaces]) {
+        python("controllers.py");
+    }
+}
+
+#[test]
+fn the_manuals_fleet_loses_nothing_and_raises_no_alert_in_scale_ins() {
+    if !lacks(&["prometheus", "kubernetes-validate", "openssl"]) && !needs::lacks(&[Need::Namespaces]) {
+        python("fleet.py");
+    }
+}
+
+#[test]
 fn the_packages_follow_the_rules_of_their_formats() {
     if !lacks(&["dpkg-deb", "kubernetes-validate"]) {
         python("formats.py");

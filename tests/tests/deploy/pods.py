@@ -36,7 +36,7 @@ class Hook(Case):
         hasty.says("stopping, although")
         self.assertEqual(hasty.wait(TIMEOUT), 0)
         self.hook(node, 0, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
-        self.hook(self.node(data="well"), 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
+        self.hook(self.node(data="well"), 2, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
         self.hook(node, 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("waiting: ")
 
     def test_a_restart_does_not_wait_for_messages_that_only_an_offline_host_has(self) -> None:
@@ -46,7 +46,15 @@ class Hook(Case):
         until("the topic is known", lambda: node.producers("local"))
         offline.crash()
         until("nobody serves it", lambda: "unserved" in str(request(node.http, "/health/safe")[1]))
-        self.hook(node, 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
+        self.hook(node, 2, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
+
+    def test_a_member_from_outside_the_set_that_is_offline_holds_no_rollout(self) -> None:
+        node = self.node()
+        *_, outsider = [self.node(f"--join={node.gossip}", data=f"other{number}").serving() for number in range(3)]
+        until("all have met", lambda: node.alive() == 4)
+        outsider.crash()
+        until("it is missed", lambda: node.alive() == 3)
+        self.assertNotIn("although", self.hook(node, 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its").string)
 
     def test_a_scale_down_drains_a_node_that_requires_tls(self) -> None:
         self.certify("node", "DNS:bruit")

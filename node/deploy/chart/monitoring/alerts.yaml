@@ -3,7 +3,10 @@ groups:
     rules:
       - alert: BruitUnreachable
         # The alert's own series keeps it firing once the node's are more than a day old.
-        expr: up == 0 and on (job, instance) (max_over_time(bruit_build_info[1d]) or ALERTS{alertname="BruitUnreachable"})
+        # An autoscaled host may go before discovery drops it. The other nodes report what that does to its messages.
+        expr: >-
+          up == 0 and on (job, instance) (max_over_time(bruit_build_info[1d]) or ALERTS{alertname="BruitUnreachable"})
+          unless on (job, instance) last_over_time(bruit_mesh_temporary[1d]) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -26,11 +29,13 @@ groups:
           summary: "Prometheus cannot scrape {{ $labels.instance }}, so its alerts cannot fire. Check its token, --trust and mTLS."
       - alert: BruitFewerNodes
         # A node that was evicted or stopped has left, and is not down.
-        expr: max by (job) (bruit_mesh_members{state="alive"}) < max by (job) (max_over_time(bruit_mesh_members{state="alive"}[1h]))
+        expr: >-
+          max by (job) (bruit_mesh_permanent_members{state="alive"})
+          < max by (job) (max_over_time(bruit_mesh_permanent_members{state="alive"}[1h]))
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Fewer nodes are alive than within the last hour. See `bruit members`."
+          summary: "Fewer permanent nodes are alive than within the last hour. See `bruit members`."
       - alert: BruitMessagesOutOfReach
         # The nodes have waited for --warn-after already.
         expr: max by (job, condition) (bruit_condition_fails{condition=~"accounted|served|disks"}) == 1
@@ -52,11 +57,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses publishes. `bruit health` says why."
       - alert: BruitNodeDown
-        expr: max by (job) (bruit_mesh_members{state="down"}) > 0
+        expr: max by (job) (bruit_mesh_permanent_members{state="down"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node is down. `bruit members` names it."
+          summary: "A permanent node is down. `bruit members` names it."
       - alert: BruitMessagesAtRisk
         expr: bruit_copies_at_risk > 0
         for: 10m

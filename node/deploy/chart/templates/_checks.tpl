@@ -59,7 +59,7 @@
 {{- $known := cat
   "global enabled mode mesh image imagePullSecrets secretName settings extraEnv extraVolumes extraVolumeMounts preStopArgs"
   "podAnnotations service serviceAccounts resources nodeSelector tolerations terminationGracePeriodSeconds replicas storage"
-  "hostPath maxUnavailable app monitoring"
+  "priorityClassName hostPath maxUnavailable app monitoring"
 }}
 {{- include "bruit.unknownKeys" (dict "prefix" "" "given" .Values "known" $known) }}
 {{- end }}

@@ -156,8 +156,9 @@ startupProbe:
   {{- end }}
   periodSeconds: 1
   failureThreshold: 600
+{{- /* A pod has one readiness for all Services. One with a full disk stays ready, since only consumers can make room on it. */}}
 readinessProbe:
-  httpGet: {path: /health/ready, port: 4151}
+  httpGet: {path: "/health/ready?consumers=true", port: 4151}
   periodSeconds: 2
   timeoutSeconds: 2
 livenessProbe:

@@ -28,7 +28,7 @@ spec:
     - {name: http, port: 4151{{ if $isOpaque }}, appProtocol: tcp{{ end }}}
     - {name: https, port: 4152}
 ---
-# For consumers and operators. A node with a full disk is not ready, and only they can make room on it.
+# For consumers, operators and sidecars. It leads to the same nodes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -41,7 +41,6 @@ spec:
   {{- if eq .Values.mode "daemonset" }}
   internalTrafficPolicy: Local
   {{- end }}
-  publishNotReadyAddresses: true
   selector: {{- include "bruit.selector" . | nindent 4 }}
   ports:
     - {name: tcp, port: 4150}

@@ -28,6 +28,9 @@ spec:
       {{- include "bruit.annotations" . | nindent 6 }}
     spec:
       serviceAccountName: {{ .Release.Name }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
       topologySpreadConstraints:
         {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
         - topologyKey: {{ . }}

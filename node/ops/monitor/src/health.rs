@@ -6,6 +6,8 @@ use bruit_parts::NodeParts;
 use serde::Serialize;
 use tokio::time::sleep;
 
+const REFUSING: &str = "refusing";
+
 /// Why a probe fails.
 #[derive(Debug, Serialize)]
 pub struct Reason {
@@ -41,10 +43,18 @@ pub fn why_not_ready(node: &NodeParts) -> Vec<Reason> {
                 message: "this node has retired: remove it, or run `bruit drain --cancel`".to_owned(),
             },
             (true, false) => Reason { code: "draining", message },
-            (false, _) => Reason { code: "refusing", message },
+            (false, _) => Reason { code: REFUSING, message },
         });
     }
+    if node.broker.refuses_clients() {
+        reasons.push(Reason { code: "stopping", message: "this node is stopping".to_owned() });
+    }
     reasons
+}
+
+/// Why consumers should go to another node. Only they can make room on a full disk.
+pub fn why_not_ready_for_consumers(node: &NodeParts) -> Vec<Reason> {
+    why_not_ready(node).into_iter().filter(|reason| reason.code != REFUSING).collect()
 }
 
 /// Report to the service manager, if there is one, until the node exits.

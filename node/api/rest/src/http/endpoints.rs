@@ -158,7 +158,7 @@ fn discovery() -> Vec<Route> {
 fn health() -> Vec<Route> {
     vec![
         get("/health/live", Anyone, probes::live).lenient(),
-        get("/health/ready", Anyone, probes::ready).lenient(),
+        get("/health/ready", Anyone, probes::ready).lenient().takes(&[flag("consumers")]),
         get("/health/startup", Anyone, probes::startup).lenient(),
     ]
 }

@@ -47,6 +47,15 @@ pub(crate) struct Reason {
     pub(crate) message: String,
 }
 
+/// Why a probe has given no verdict.
+pub(crate) enum Failure {
+    /// Asking again may help.
+    Unreachable(anyhow::Error),
+    Refused(anyhow::Error),
+}
+
+type Outcome = Result<Vec<Reason>, Failure>;
+
 /// Print `ok`, or why the probe fails.
 ///
 /// # Errors
@@ -58,7 +67,8 @@ pub async fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
         Some(_) => return Err(stop(USAGE, "--ignore-away goes only with the probe safe")),
         None => args.probe.clone(),
     };
-    let reasons = wait(&args.node.http(), &probe, timeout, |_| true).await?;
+    let http = args.node.http();
+    let reasons = wait(timeout, async || ask(&http, &probe).await).await?;
     if reasons.is_empty() {
         return table::print("ok\n");
     }
@@ -68,28 +78,35 @@ pub async fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(UNHEALTHY))
 }
 
-/// Ask a probe until it gives no reason that `counts`, and return those that are left after `timeout`.
+/// Why a probe fails.
 ///
 /// # Errors
-/// The node refuses the question, or cannot be reached in the end.
-pub(crate) async fn wait(
-    http: &Http,
-    probe: &str,
-    timeout: Option<Duration>,
-    counts: impl Fn(&Reason) -> bool,
-) -> anyhow::Result<Vec<Reason>> {
+/// The node cannot be reached, or refuses the question.
+pub(crate) async fn ask(http: &Http, probe: &str) -> Outcome {
     #[derive(Deserialize)]
     struct Verdict {
         reasons: Vec<Reason>,
     }
+    let answer = http.get(&format!("/health/{probe}")).await.map_err(Failure::Unreachable)?;
+    let verdict: Verdict =
+        serde_json::from_slice(&answer.body).map_err(|_| Failure::Refused(answer.refusal()))?;
+    Ok(verdict.reasons)
+}
+
+/// Ask until there is no reason, and return those that are left after `timeout`.
+///
+/// # Errors
+/// The node refuses the question, or cannot be reached in the end.
+pub(crate) async fn wait(
+    timeout: Option<Duration>,
+    ask: impl AsyncFn() -> Outcome,
+) -> anyhow::Result<Vec<Reason>> {
     let (began, mut reported) = (Instant::now(), Instant::now());
     loop {
-        let outcome = match http.get(&format!("/health/{probe}")).await {
-            Ok(answer) => {
-                let verdict: Verdict = serde_json::from_slice(&answer.body).map_err(|_| answer.refusal())?;
-                Ok(Vec::from_iter(verdict.reasons.into_iter().filter(&counts)))
-            }
-            Err(error) => Err(error),
+        let outcome = match ask().await {
+            Ok(reasons) => Ok(reasons),
+            Err(Failure::Unreachable(error)) => Err(error),
+            Err(Failure::Refused(error)) => return Err(error),
         };
         let awaited = match &outcome {
             Ok(reasons) => reasons.first().map(|reason| reason.message.clone()),

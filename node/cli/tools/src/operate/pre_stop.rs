@@ -16,7 +16,10 @@ use http::{Request, StatusCode, header::AUTHORIZATION};
 use serde_json::Value;
 use tokio::{runtime::Handle, time::Instant};
 
-use super::{drain, health};
+use super::{
+    drain,
+    health::{self, Failure, Reason},
+};
 use crate::{
     client::{http::Http, node::NodeArgs},
     system::hostname,
@@ -27,17 +30,17 @@ const BOUNDS: Bounds =
     Bounds { connect: Duration::from_secs(5), answer: Duration::from_secs(10), body_max: 1 << 20 };
 /// The pod's grace period. This is no flag, so that a chart can set it for the images of earlier releases too.
 const GRACE_PERIOD: &str = "TERMINATION_GRACE_PERIOD_SECONDS";
-/// The part of it that is left for the node to stop.
-const TO_STOP: Duration = Duration::from_secs(20);
-/// The hook waits for no node that is away: Kubernetes itself waits for pods.
+/// The part of it that is left for the node to stop: its default `--stop-timeout`, and the steps after that.
+const TO_STOP: Duration = Duration::from_secs(25);
+/// Members that are away hold the hook up only by being [too few](shortage): a host outside the set may stay offline for days.
 const PROBE: &str = "safe?ignore_away=0s";
 /// Why that may fail without a wait being of use: the past does not change.
 const NOT_AWAITED: &str = "lost";
 
 /// What becomes of the pod.
 enum Fate {
-    /// It comes back, and so do the others.
-    Restarts,
+    /// It comes back, and so do the others. The set is to have so many pods.
+    Restarts(usize),
     /// It goes while others stay.
     Goes,
     /// All go, so none could take its messages.
@@ -49,8 +52,9 @@ enum Fate {
 #[command(
     after_help = "The pod needs the permission to get statefulsets/scale. If the API server does not respond, the node is \
     drained to be safe, so run it with --remember-drain=false.\n\n\
-    If the pod will come back and TERMINATION_GRACE_PERIOD_SECONDS is set, the hook waits as `bruit health safe --ignore-away 0s` does, \
-    until 20 seconds of that time are left.\n\n\
+    If the pod will come back and TERMINATION_GRACE_PERIOD_SECONDS is set, the hook waits as `bruit health safe --ignore-away 0s` does. \
+    In a set of three or more, it also waits while too few other nodes would be left for the copies of a message. It gives up when \
+    25 seconds of that time are left.\n\n\
     A node at a loopback address may show any certificate, unless --tls-ca-file is given."
 )]
 pub struct PreStopArgs {
@@ -78,8 +82,8 @@ pub async fn run(args: &PreStopArgs) -> anyhow::Result<ExitCode> {
         Ok(Fate::Goes) => {}
         Ok(fate) => {
             let grace = env::var(GRACE_PERIOD).ok().and_then(|seconds| seconds.parse().ok());
-            if let (Fate::Restarts, Some(grace)) = (fate, grace.map(Duration::from_secs)) {
-                await_safety(&http, grace.saturating_sub(TO_STOP + began.elapsed())).await;
+            if let (Fate::Restarts(pods), Some(grace)) = (fate, grace.map(Duration::from_secs)) {
+                await_safety(&http, pods, grace.saturating_sub(TO_STOP + began.elapsed())).await;
             }
             say!("the node keeps its messages for its next start");
             return Ok(ExitCode::SUCCESS);
@@ -90,10 +94,15 @@ pub async fn run(args: &PreStopArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Kubernetes stops the pod whatever comes of this.
-async fn await_safety(http: &Http, timeout: Duration) {
+async fn await_safety(http: &Http, pods: usize, timeout: Duration) {
+    let hindrances = async || {
+        let mut reasons = health::ask(http, PROBE).await?;
+        reasons.retain(|it| it.code != NOT_AWAITED);
+        Ok(shortage(http, pods).await.map_err(Failure::Unreachable)?.into_iter().chain(reasons).collect())
+    };
     // A node that does not answer has nothing to offer the others, and is better restarted at once.
     let outcome = match http.get("/health/live").await {
-        Ok(_) => health::wait(http, PROBE, Some(timeout), |it| it.code != NOT_AWAITED).await,
+        Ok(_) => health::wait(Some(timeout), hindrances).await,
         Err(error) => Err(error),
     };
     match outcome {
@@ -102,6 +111,27 @@ async fn await_safety(http: &Http, timeout: Duration) {
         }
         Err(error) => remark!("bruit: stopping, although it is not known to be safe: {error:#}"),
     }
+}
+
+/// Why too few nodes would be left without this one, although the set of so many `pods` is to have enough. A rollout does not
+/// wait for an offline pod whose number is lower than this one's.
+async fn shortage(http: &Http, pods: usize) -> anyhow::Result<Option<Reason>> {
+    // One of two is always alone while the other restarts.
+    if pods < 3 {
+        return Ok(None);
+    }
+    let (copies, members) = (http.json("/mesh/copies?nodes=here").await?, http.json("/mesh/members").await?);
+    let needed = copies["wanted"].as_u64().and_then(|it| usize::try_from(it).ok()).unwrap_or(0).min(pods - 1);
+    let stays = |it: &&Value| {
+        it["state"] == "alive"
+            && it["self"] == false
+            && it["draining"] == false
+            && it["holds_copies"] != false
+    };
+    let others = members["members"].as_array().into_iter().flatten().filter(stays).count();
+    let message =
+        format!("only {others} of the {needed} nodes that a message needs would be left: a pod is offline");
+    Ok((others < needed).then(|| Reason { code: "too_few_nodes".to_owned(), message }))
 }
 
 fn api_server() -> Option<HttpServer> {
@@ -140,6 +170,6 @@ async fn fate(args: &PreStopArgs, api: HttpServer) -> anyhow::Result<Fate> {
     Ok(match scale["spec"]["replicas"].as_u64().unwrap_or(0) {
         0 => Fate::AllGo,
         replicas if replicas <= ordinal => Fate::Goes,
-        _ => Fate::Restarts,
+        replicas => Fate::Restarts(usize::try_from(replicas)?),
     })
 }

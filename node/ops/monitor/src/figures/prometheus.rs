@@ -8,6 +8,11 @@ use std::time::UNIX_EPOCH;
 use bruit_broker::{JournalStats, QuotaUsage};
 use bruit_cluster::MeshReport;
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
+use bruit_gossip::{
+    Member,
+    MemberState::{Alive, Down, Left, Suspect},
+    View,
+};
 use bruit_parts::NodeParts;
 use bruit_push::PushFigures;
 use bruit_relay::{PeerReport, RelayReport};
@@ -28,6 +33,7 @@ pub fn render(sources: &NodeParts, topic: Option<String>) -> String {
     process(&mut out, &node);
     journal(&mut out, &node.journal);
     mesh(&mut out, &node.mesh);
+    permanent_members(&mut out, &sources.mesh.view());
     relay(&mut out, &node.relay);
     let help = "Messages that connected consumers of `#ephemeral` queues are known to have missed.";
     out.counter("ephemeral_missed_total", help).value(sources.broker.gaps().messages());
@@ -153,6 +159,20 @@ fn journal(out: &mut Exposition, journal: &JournalStats) {
     out.counter("journal_syncs_total", "Batches synced to disk.").value(journal.syncs);
     let refusing = u8::from(journal.refusing.is_some());
     out.gauge("journal_refusing", "1 while publishes are refused, else 0.").value(refusing);
+}
+
+fn permanent_members(out: &mut Exposition, view: &View) {
+    // A host that has yet to describe itself would raise the count for a moment, which looks like a lost node afterwards.
+    let is_permanent = |it: &&Member| {
+        !view.is_temporary(it.peer.id) && (!it.is_live() || view.storage(it.peer.id).is_some())
+    };
+    let count =
+        |state| view.members().iter().filter(is_permanent).filter(|it| it.state == state).count() as u64;
+    let states = [("alive", Alive), ("suspect", Suspect), ("down", Down), ("left", Left)];
+    out.gauge("mesh_permanent_members", "Nodes whose --forget-after is a day or more, by state.")
+        .by("state", states.map(|(name, state)| (name, count(state))));
+    out.gauge("mesh_temporary", "1 if this node's --forget-after is less than a day, else 0.")
+        .value(u64::from(view.is_temporary(view.me())));
 }
 
 fn mesh(out: &mut Exposition, report: &MeshReport) {

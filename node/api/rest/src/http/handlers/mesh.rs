@@ -29,8 +29,9 @@ pub(crate) async fn members(Call { state, .. }: Call) -> Response {
     let mut head = b"{\"node\":".to_vec();
     head.extend_from_slice(&item(&me));
     head.extend_from_slice(b",\"members\":[");
-    let rows: Vec<_> =
-        directory.view().members().iter().map(|member| item(&MemberRow::of(member, me))).collect();
+    let view = directory.view();
+    let holds_copies = |member: &Member| view.storage(member.peer.id).map(|disk| disk.holds_copies);
+    let rows = Vec::from_iter(view.members().iter().map(|it| item(&MemberRow::of(it, me, holds_copies(it)))));
     document(head, rows.into_iter(), "]}")
 }
 
@@ -211,6 +212,8 @@ struct MemberRow<'a> {
     topology_zone: &'a str,
     topology_region: &'a str,
     draining: bool,
+    /// Its `--hold-copies`; `null` until it has said so.
+    holds_copies: Option<bool>,
     /// Microseconds; `null` if not measured yet.
     rtt_us: Option<u64>,
     /// When it entered this state, milliseconds since 1970.
@@ -221,7 +224,7 @@ struct MemberRow<'a> {
 }
 
 impl<'a> MemberRow<'a> {
-    fn of(member: &'a Member, me: NodeId) -> Self {
+    fn of(member: &'a Member, me: NodeId, holds_copies: Option<bool>) -> Self {
         static UNKNOWN: std::sync::LazyLock<About> = std::sync::LazyLock::new(About::default);
         let Member { peer, state, about, rtt, since_ms } = member;
         let about = about.as_deref().unwrap_or(&UNKNOWN);
@@ -238,6 +241,7 @@ impl<'a> MemberRow<'a> {
             topology_zone: &about.topology_zone,
             topology_region: &about.topology_region,
             draining: about.draining,
+            holds_copies,
             rtt_us: rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
             since_ms: *since_ms,
             generation: peer.generation,
@@ -291,12 +295,12 @@ mod tests {
             since_ms: 1_795_242_404_000,
         };
         assert_eq!(
-            serde_json::to_string(&MemberRow::of(&member, NodeId::new(1))).unwrap(),
-            r#"{"id":"0000000000000001","state":"suspect","gossip_address":"10.0.0.1:4160","mesh_address":"10.0.0.1:4161","broadcast_addresses":["10.0.0.1"],"hostname":"vm","tcp_port":4150,"http_port":4151,"version":"0.3.0","topology_zone":"z","topology_region":"r","draining":false,"rtt_us":180,"since_ms":1795242404000,"generation":3,"self":true}"#
+            serde_json::to_string(&MemberRow::of(&member, NodeId::new(1), Some(true))).unwrap(),
+            r#"{"id":"0000000000000001","state":"suspect","gossip_address":"10.0.0.1:4160","mesh_address":"10.0.0.1:4161","broadcast_addresses":["10.0.0.1"],"hostname":"vm","tcp_port":4150,"http_port":4151,"version":"0.3.0","topology_zone":"z","topology_region":"r","draining":false,"holds_copies":true,"rtt_us":180,"since_ms":1795242404000,"generation":3,"self":true}"#
         );
         member.about = None;
         member.rtt = None;
-        let shown = serde_json::to_string(&MemberRow::of(&member, NodeId::new(2))).unwrap();
+        let shown = serde_json::to_string(&MemberRow::of(&member, NodeId::new(2), None)).unwrap();
         assert!(shown.contains(r#""broadcast_addresses":[],"hostname":"","tcp_port":0,"#), "{shown}");
         assert!(shown.contains(r#""rtt_us":null,"#) && shown.ends_with(r#""self":false}"#), "{shown}");
     }

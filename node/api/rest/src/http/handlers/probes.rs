@@ -20,9 +20,12 @@ pub(crate) async fn startup(Call { state, .. }: Call) -> Response {
     verdict(&health::why_not_started(&state))
 }
 
-/// `GET /health/ready`
-pub(crate) async fn ready(Call { state, .. }: Call) -> Response {
-    verdict(&health::why_not_ready(&state))
+/// `GET /health/ready?consumers=`
+pub(crate) async fn ready(Call { state, query, .. }: Call) -> Response {
+    match query.flag("consumers", false) {
+        true => verdict(&health::why_not_ready_for_consumers(&state)),
+        false => verdict(&health::why_not_ready(&state)),
+    }
 }
 
 /// `GET /health/safe`: whether a rollout may stop the next node. It asks all nodes and names them, so it needs the right to read.
