@@ -1,10 +1,13 @@
 """What is particular to Python in a broadcast. The shared behaviours have restarts and gaps."""
 
 import asyncio
+import contextlib
 import json
 import os
 import re
+import shlex
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -14,7 +17,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 from conftest import TIMEOUT, Programs, until
-from test_manual import examples
+from test_manual import MANUAL, examples
 
 import bruit
 from bruit.testing import Node
@@ -35,6 +38,16 @@ def application(environ, start): return []
 bruit.worker("prices", broadcast=True, on_reset=lambda: note("reset"))(lambda message: note(message.text())).start()
 {after}
 note(f"loaded with {{len(sys._current_frames())}} thread")
+"""
+UWSGI_SLOW_JOB = """
+import os, time, bruit
+def note(what): os.write(1, f"<{what} in {os.getpid()}>\\n".encode())
+def await_stop():
+    while not os.path.exists("stopping"): time.sleep(0.05)
+@bruit.worker("orders/billing")
+def bill(message): note("began"); await_stop(); time.sleep(2); note("finished")
+bill.start()
+def application(environ, start): note("request"); await_stop(); start("200 OK", []); return []
 """
 UWSGI_JOBS = """
 import os, sys, bruit
@@ -113,9 +126,14 @@ def change_price(address: str, price: bytes) -> None:
 def start_uwsgi(programs: Programs, address: str, module: str, flags: str) -> subprocess.Popen[bytes]:
     words = [f"--http-socket={address}", f"--processes={WORKERS}", f"--virtualenv={sys.prefix}", f"--module={module}"]
     # Killing only its first process would leave the others behind.
-    server = programs.start("setsid", str(Path(sys.executable).with_name("uwsgi")), *words, *flags.split())
-    programs.callback(os.killpg, server.pid, signal.SIGKILL)
+    server = programs.start("setsid", str(Path(sys.executable).with_name("uwsgi")), *words, *shlex.split(flags))
+    programs.callback(kill_group, server.pid)
     return server
+
+
+def kill_group(leader: int) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(leader, signal.SIGKILL)
 
 
 def noted(programs: Programs, what: str) -> list[int]:
@@ -273,6 +291,38 @@ def test_uwsgis_master_runs_the_jobs_that_no_serving_process_would(
     (programs.folder / "app.py").write_text(UWSGI_JOBS if flags == "--cheap" else "def application(*_): return []")
     master = start_uwsgi(programs, unused_address, "app", f"--master {flags}")
     until(lambda: noted(programs, r"early \d") == [master.pid])
+
+
+def test_the_manuals_flag_lets_a_job_finish_while_uwsgi_serves_requests(
+    bruit_node: Node, programs: Programs, unused_address: str
+) -> None:
+    bruit_node.client.declare("orders/billing")
+    (programs.folder / "app.py").write_text(UWSGI_SLOW_JOB)
+    [flags] = re.findall(r"(?m)^uwsgi .* (--master .*)", (MANUAL / "python.md").read_text())
+    master = start_uwsgi(programs, unused_address, "app", flags)
+    until(lambda: uwsgi_workers(programs))
+    bruit_node.client.publish("orders", "slow")
+    until(lambda: noted(programs, "began"))
+
+    host, port = unused_address.split(":")
+    with contextlib.ExitStack() as pages:
+        for _ in range(4):
+            pages.enter_context(socket.create_connection((host, int(port)))).sendall(b"GET / HTTP/1.0\r\n\r\n")
+        until(lambda: len(noted(programs, "request")) == 4)
+        master.terminate()
+        until(lambda: "graceful shutdown triggered" in programs.log())
+        (programs.folder / "stopping").touch()
+        master.wait(TIMEOUT)
+    assert noted(programs, "finished") == noted(programs, "began")
+    assert "without waiting for running jobs" not in programs.log()
+
+
+def test_a_job_worker_names_the_flag_that_uwsgi_lacks(
+    bruit_node: Node, programs: Programs, unused_address: str
+) -> None:
+    (programs.folder / "app.py").write_text(UWSGI_SLOW_JOB)
+    start_uwsgi(programs, unused_address, "app", "--master")
+    until(lambda: "without waiting for running jobs: add --hook-master-start" in programs.log())
 
 
 def test_a_mule_of_uwsgi_starts_no_worker(bruit_node: Node, programs: Programs, unused_address: str) -> None:

@@ -23,6 +23,7 @@ Hook = Callable[[], object]
 
 # uWSGI reads this from its module's dictionary after each fork.
 HOOK = "post_fork_hook"
+GRACEFUL_STOP = "unix_signal:15 gracefully_kill_them_all"
 # All in seconds. For threads to end, since the application's function for a token may never return:
 THREADS_TIMEOUT = 30.0
 THREADS_POLL = 0.01
@@ -61,6 +62,18 @@ def can_wait_for_fork(is_broadcast: bool) -> bool:
     # With these, there is no serving process between requests. Nobody then needs a broadcast, but jobs would wait.
     options = getattr(sys.modules["uwsgi"], "opt", {})
     return is_broadcast or not ("cheap" in options or "idle" in options)
+
+
+def why_jobs_may_be_cut_off() -> str | None:
+    """A process that is busy when SIGTERM comes skips `atexit`, and one under gevent always does."""
+    options = getattr(sys.modules.get("uwsgi"), "opt", None)
+    if options is None:
+        return None
+    if "gevent" in options:
+        return "uWSGI with gevent stops without waiting for running jobs: run the worker in a process of its own"
+    if "gracefully_kill_them_all" in repr(options):
+        return None
+    return f'uWSGI may stop without waiting for running jobs: add --hook-master-start "{GRACEFUL_STOP}"'
 
 
 def _is_first_interpreter() -> bool:

@@ -69,6 +69,8 @@ class Worker(Generic[R]):
         """
         if is_async(self.handler):
             raise InvalidRequestError("an async handler needs an event loop: write `async with worker.running()`")
+        if not self._options.broadcast and (reason := _uwsgi.why_jobs_may_be_cut_off()):
+            log.warning("%s: %s", self._options.queue, reason)
         if not _uwsgi.can_wait_for_fork(bool(self._options.broadcast)):
             self._start_once(self._options)
         elif not self._awaits_fork:
