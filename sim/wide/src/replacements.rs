@@ -18,6 +18,11 @@ const FORGET_AFTER: [&str; 3] = ["5s", "10s", "30s"];
 const SAFE_AFTER_MS: u64 = 22_000;
 /// How long a tiny plan goes on after its last fault.
 const TAIL_MS: u64 = 3000;
+/// The same if it is to show a topic that has halted. Only a refusal so long after the last fault has no excuse.
+const HALTED_TAIL_MS: u64 = 105_000;
+/// The ways in which a topic gets a home.
+const HOMES: [&str; 3] =
+    ["policies.t.home = 'one'", "policies.'t/c'.order = 'all'", "policies.t.dedupe = '1h by body'"];
 
 /// Faults that follow each other. Times are in milliseconds.
 struct Series {
@@ -53,11 +58,16 @@ impl Series {
         at + lasts
     }
 
-    /// Stop so many hosts, with one fault or with one for each.
-    fn scale_in(&mut self, count: usize) {
+    /// Choose so many hosts that may get SIGTERM.
+    fn choose(&mut self, count: usize) -> Vec<String> {
         let mut rest =
             Vec::from_iter(self.nodes.iter().filter(|it| Some(it.as_str()) != self.older).cloned());
-        let nodes = Vec::from_iter((0..count).map(|_| rest.swap_remove(self.dice.index(rest.len()))));
+        (0..count).map(|_| rest.swap_remove(self.dice.index(rest.len()))).collect()
+    }
+
+    /// Stop so many hosts, with one fault or with one for each.
+    fn scale_in(&mut self, count: usize) {
+        let nodes = self.choose(count);
         let (spread, from) = (self.one_of(&SPREADS), self.now);
         for group in if spread == 0 { vec![nodes.join(",")] } else { nodes } {
             let at = from + self.dice.between(0, spread);
@@ -101,6 +111,22 @@ impl Series {
             self.scale_in(count);
             self.now += self.dice.between(1500, 9000);
         }
+    }
+
+    /// Hosts get SIGTERM in an outage that ends within their time to stop, or just after it. With `misses_route`, the others add the
+    /// route from the topic `in` meanwhile.
+    fn short_outage(&mut self, misses_route: bool) {
+        let count = self.several();
+        let going = self.choose(count);
+        let staying = Vec::from_iter(self.nodes.iter().filter(|it| !going.contains(it)).cloned());
+        let (going, lasts) = (going.join(","), self.one_of(&[2000, 5000, 8000]));
+        self.faults.push((self.now, format!("partition {going} from {} for {lasts}ms", staying.join(","))));
+        if misses_route {
+            self.faults.push((self.now + 500, format!("set in at {} with route:t=all", staying[0])));
+        }
+
+        let signal = self.now + self.dice.between(lasts / 2, lasts + 1000);
+        self.now = self.take(signal, "replace", &going, self.clauses) + self.dice.between(1500, 9000);
     }
 
     /// One host after the other, so that the replicas of the first go too. One pause in six outlasts the minute for which a
@@ -176,28 +202,49 @@ pub(crate) fn add(text: &str, seed: u64) -> Result<String> {
     Ok(text)
 }
 
+/// What a tiny plan is about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Theme {
+    /// Waves of SIGTERM meet unfinished messages.
+    Waves,
+    ShortOutage,
+    LateRoute,
+    /// The waves meet a home whose messages are finished. It must go on taking publishes.
+    Home,
+    Turnover,
+}
+
 /// The text of a seed's tiny plan. Each node has a producer that is told of lone `OK`s.
 pub(crate) fn draw(seed: u64) -> String {
+    use Theme::{Home, LateRoute, ShortOutage, Turnover, Waves};
+
     let mut dice = Dice::new(seed).fork(20);
-    let has_backlog = dice.chance(700);
-    let count = if has_backlog { [2, 3, 4, 4, 4, 6][dice.index(6)] } else { dice.between(3, 4) };
+    let theme =
+        [Waves, Waves, Waves, Waves, Waves, ShortOutage, LateRoute, Home, Turnover, Turnover][dice.index(10)];
+    let has_backlog = !matches!(theme, Home | Turnover);
+    let count = match theme {
+        Waves => [2, 3, 4, 4, 4, 6][dice.index(6)],
+        Home => 4,
+        _ => dice.between(3, 4),
+    };
     let (nodes, from) =
         (Vec::from_iter((1..=count).map(|number| format!("n{number}"))), dice.between(3000, 5000));
     let mut series = Series::new(dice, nodes.clone(), from);
-    if has_backlog {
-        series.waves()
-    } else {
-        series.turnover()
+    match theme {
+        Waves | Home => series.waves(),
+        ShortOutage | LateRoute => series.short_outage(theme == LateRoute),
+        Turnover => series.turnover(),
     }
-    let length = series.now + TAIL_MS;
+    let length = series.now + if theme == Home { HALTED_TAIL_MS } else { TAIL_MS };
 
     let mut lines = vec!["topics.t.channels = ['c']".to_owned()];
     // Three large messages exceed what a stand-in gets at once.
     let (size, rate) = if has_backlog { (series.one_of(&[0, 12_000]), "1/s") } else { (0, "10/m") };
+    let via = if theme == LateRoute { ", via = 'in'" } else { "" };
     for node in &nodes {
         let defer = if has_backlog && series.dice.chance(150) { "15s" } else { "0s" };
         lines.push(format!(
-            "producers.p{node} = {{ topic = 't', at = '{node}', protocol = 'http', rate = '{rate}', size = {size}, defer = '{defer}' }}"
+            "producers.p{node} = {{ topic = 't', at = '{node}', protocol = 'http', rate = '{rate}', size = {size}, defer = '{defer}'{via} }}"
         ));
     }
 
@@ -209,10 +256,15 @@ pub(crate) fn draw(seed: u64) -> String {
     } else if has_backlog {
         series.faults.push((series.dice.below(from), format!("kill t/c for {length}ms")));
     }
-    if series.dice.chance(150) {
-        lines.push("policies.t.home = 'one'".to_owned());
+    if theme == Home || series.dice.chance(200) {
+        lines.push(series.one_of(&HOMES).to_owned());
     }
-    if series.dice.chance(if has_backlog { 300 } else { 700 }) {
+    // Only then does a host take publishes while it is out of reach by itself.
+    if theme == LateRoute || (theme == ShortOutage && series.dice.chance(500)) {
+        lines.push("settings.when_alone = 'accept'".to_owned());
+    }
+    // Forgetting a home would end a halt.
+    if theme != Home && series.dice.chance(if has_backlog { 300 } else { 700 }) {
         lines.push(format!("settings.forget_after = '{}'", series.one_of(&FORGET_AFTER)));
     }
 
@@ -240,6 +292,18 @@ mod tests {
             words.split('|').for_each(|word| assert!(all.contains(word), "{size:?}: {word}"));
             let mut targets = all.split(" replace ").skip(1).filter_map(|rest| rest.split(' ').next());
             assert!(targets.any(|nodes| nodes.contains(',')), "{size:?}: several at once");
+        }
+    }
+
+    #[test]
+    fn tiny_plans_replace_hosts_under_homes_late_routes_and_short_outages() {
+        let texts = Vec::from_iter((1..=100).map(draw));
+        for text in &texts {
+            Plan::parse(text, "plan".as_ref(), Mode::Simulation).unwrap();
+        }
+        let all = texts.concat();
+        for words in HOMES.into_iter().chain(["with route:t=all", "via = 'in'", " for 8000ms"]) {
+            assert!(all.contains(words), "{words}");
         }
     }
 

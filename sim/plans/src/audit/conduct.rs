@@ -198,7 +198,7 @@ fn may_lack_home(schedule: &Schedule<'_>, topic: &str, period: &Period) -> bool 
         let copies = &schedule.plan.config_of(home).copies;
         is_stuck || (is_copied && copies.refuses_alone() && replicas < copies.others_synced())
     };
-    schedule.has_two_away(&period)
+    schedule.has_two_away_unprepared(&period)
         || may_lack_majority(schedule, &period)
         || (0..schedule.plan.nodes.len()).any(is_on_its_own)
 }
@@ -209,7 +209,8 @@ fn may_lack_majority(schedule: &Schedule<'_>, period: &Period) -> bool {
     let keepers = || (0..plan.nodes.len()).filter(|node| plan.config_of(*node).copies.hold);
     let is_silent = |node: &usize| {
         let hits = |it: &Fault| {
-            it.nodes().contains(node) && !matches!(it.kind, Kind::Restart | Kind::Drain | Kind::Add)
+            let says_goodbye = it.is_replace() || matches!(it.kind, Kind::Restart | Kind::Drain | Kind::Add);
+            it.nodes().contains(node) && !says_goodbye
         };
         !schedule.is_well(*node, period) && schedule.any(period, hits)
     };

@@ -26,7 +26,7 @@ fn lapse(schedule: &Schedule<'_>, period: &Period) -> Option<Excuse> {
     first_excuse! {
         schedule.during(&lately).any(is_split) && !has_settled_sides(schedule, &lately) => TwoHomes,
         schedule.any(&lately, Fault::sets_disk_back) => DiskSetBack,
-        schedule.has_two_away(period) => TwoAway,
+        schedule.has_two_away_unprepared(period) => TwoAway,
     }
 }
 

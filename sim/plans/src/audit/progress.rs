@@ -145,7 +145,7 @@ fn is_replaceable(schedule: &Schedule<'_>, queue: &str, outage: &Outage, away: &
     outage.kind == Kind::Drain
         || (schedule.wanted_copies(topic_of(queue)) > 1
             && schedule.position(&outage.node).is_some_and(has_replica)
-            && !schedule.has_two_away(away))
+            && !schedule.has_two_away_unprepared(away))
 }
 
 #[cfg(test)]

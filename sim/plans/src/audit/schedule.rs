@@ -11,8 +11,9 @@ use crate::{
     attempts::Ordering,
     evidence::Evidence,
     fault::{Fault, Kind},
-    ledger::{Ledger, Outage},
+    ledger::{Ledger, Outage, Shutdown},
     line::QUEUE,
+    loss::stranded::is_stranded,
     operations::Verb,
     plan::{Plan, SQS_CHANNEL, is_fifo, topic_of},
 };
@@ -149,9 +150,7 @@ impl<'a> Schedule<'a> {
         let is_covered = |it: &Outage| {
             // A node that is told to stop still answers what it has begun.
             let from_ms = it.from_ms + if it.kind == Kind::Restart { STOP_MS } else { 0 };
-            let mut shutdowns = self.ledger.shutdowns.iter().filter(|other| other.node == node);
-            let shutdown = shutdowns.find(|other| other.took.contains(&it.from_ms));
-            let from_ms = shutdown.map_or(from_ms, |shutdown| *shutdown.took.end());
+            let from_ms = self.shutdown_of(it).map_or(from_ms, |shutdown| *shutdown.took.end());
             from_ms < *period.start() && it.until_ms.is_none_or(|until| until > *period.end())
         };
         self.ledger.outages.iter().any(|it| it.node == self.name(node) && is_covered(it))
@@ -244,6 +243,26 @@ impl<'a> Schedule<'a> {
 
     /// Whether a node stopped while another that keeps copies was away or had only just come back, and both matter in `period`.
     pub(super) fn has_two_away(&self, period: &Period) -> bool {
+        self.has_pair_away(period, |_, _| true)
+    }
+
+    /// The same, but not if both were scaled in. Those pass on their messages and their homes, if not their leases.
+    pub(super) fn has_two_away_unprepared(&self, period: &Period) -> bool {
+        self.has_pair_away(period, |one, other| !(self.is_scaled_in(one) && self.is_scaled_in(other)))
+    }
+
+    /// The stop with which an outage has begun, if the host got SIGTERM before it lost its disk.
+    pub(super) fn shutdown_of(&self, outage: &Outage) -> Option<&'a Shutdown> {
+        let mut shutdowns = self.ledger.shutdowns.iter();
+        shutdowns.find(|it| self.name(it.node) == outage.node && it.took.contains(&outage.from_ms))
+    }
+
+    /// Whether a node that stays was in reach of that stop.
+    fn is_scaled_in(&self, outage: &Outage) -> bool {
+        self.shutdown_of(outage).is_some_and(|it| !is_stranded(self.plan, self.ledger, it))
+    }
+
+    fn has_pair_away(&self, period: &Period, counts: impl Fn(&Outage, &Outage) -> bool) -> bool {
         let end = |it: &Outage| it.until_ms.map_or(u64::MAX, |until| until + CATCH_UP_MS);
         let outages = || {
             self.ledger.outages.iter().filter(|it| it.from_ms <= *period.end() && end(it) >= *period.start())
@@ -255,7 +274,8 @@ impl<'a> Schedule<'a> {
         };
         outages().filter(keeps_copies).any(|replica| {
             outages().any(|other| {
-                other.node != replica.node && other.from_ms <= end(replica) && replica.from_ms <= end(other)
+                let overlaps = other.from_ms <= end(replica) && replica.from_ms <= end(other);
+                other.node != replica.node && overlaps && counts(replica, other)
             })
         })
     }

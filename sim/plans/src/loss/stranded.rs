@@ -14,6 +14,9 @@ const HEAL_MS: u64 = 20_000;
 /// The same after a start, and after a stall.
 const START_MS: u64 = 5000;
 const STALL_MS: u64 = 1000;
+/// A stop has to outlast a partition or a stall that is no longer than this, if it has so much of its time left afterwards.
+const SHORT_OUTAGE_MS: u128 = 8000;
+const LEFT_MS: u64 = 10_000;
 
 /// When the last stranded host went, if its fault has that clause.
 pub(super) fn excused_until(plan: &Plan, ledger: &Ledger) -> Option<u64> {
@@ -27,8 +30,16 @@ pub(super) fn excused_until(plan: &Plan, ledger: &Ledger) -> Option<u64> {
 pub(crate) fn is_stranded(plan: &Plan, ledger: &Ledger, shutdown: &Shutdown) -> bool {
     let Shutdown { node, took, .. } = shutdown;
     let faults = || ledger.faults.iter().filter(|(_, (fault, _))| fault.at.as_millis() as u64 <= *took.end());
+    let deadline = took.start() + plan.config_of(*node).stop_timeout.as_millis() as u64;
+    let is_outlasted = |fault: &Fault, end: u64| {
+        matches!(fault.kind, Kind::Partition | Kind::Stall)
+            && fault.lasts.as_millis() <= SHORT_OUTAGE_MS
+            && end + LEFT_MS <= deadline
+    };
     let is_hindered = |heir: usize| {
-        let mut recent = faults().filter(|(_, (fault, end))| end + aftermath_ms(fault) >= *took.start());
+        let mut recent = faults().filter(|(_, (fault, end))| {
+            end + aftermath_ms(fault) >= *took.start() && !is_outlasted(fault, *end)
+        });
         recent.any(|(position, (fault, _))| match fault.kind {
             Kind::Backup | Kind::Clock => false,
             Kind::Partition => fault.separates(*node, heir) || fault.separates(heir, *node),
@@ -79,13 +90,15 @@ mod tests {
             "'50s stall n3 for 6s'",
             "'61s replace n3'",
             "'0s clock n3 by 1h'",
+            "'56s partition n1,n2 from n3 for 8s'",
+            "'59s stall n3 for 2s'",
         ] {
             assert!(!is_excused(beside), "{beside}");
         }
         for beside in [
-            "'59s partition n1'",
-            "'40s partition n3 for 5s'",
-            "'59s stall n3 for 2s'",
+            "'59s partition n1 for 8s'",
+            "'35s partition n3 for 9s'",
+            "'59s stall n3 for 7s'",
             "'57s replace n3'",
             "'70s add n3'",
         ] {

@@ -232,6 +232,17 @@ fn a_topic_with_a_home_is_refused_anywhere_while_no_node_can_be_its_home() {
 }
 
 #[test]
+fn hosts_that_are_scaled_in_together_leave_no_topic_without_a_home() {
+    let may_lack = |faults: &str| {
+        let scene = Scene::audited(&format!("nodes = 4\n{HOME}\nfaults = [{faults}]"));
+        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+        may_lack_home(&schedule, "orders", &(30_000..=31_000))
+    };
+    assert!(!may_lack("'10s replace n2,n3 for 1m'"));
+    assert!(may_lack("'10s replace n2 for 1m', '10s kill n3 for 1m'"));
+}
+
+#[test]
 fn a_home_lacks_a_majority_only_while_half_of_the_voters_are_silent() {
     let lacks = |(fault, more): (&str, &str)| {
         let scene = Scene::audited(&format!("faults = '10s {fault} n3 for 1m'\n{more}"));

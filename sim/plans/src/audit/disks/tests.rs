@@ -454,6 +454,10 @@ fn doctor_has_to_name_the_right_condition_once_warn_after_has_passed() {
         assert_eq!(judged(faults, copies, condition), []);
         assert_eq!(judged(faults, copies, "nodes"), [check]);
     }
+
+    // So soon after the publish, only a node that gets SIGTERM can tell of the message.
+    assert_eq!(judged("'12s replace n1 for 1s'", [Copy::Absent; 3], "nodes"), [Check::ToldLost]);
+    assert_eq!(judged("'12s destroy n1 for 1s'", [Copy::Absent; 3], "nodes"), []);
 }
 
 #[test]

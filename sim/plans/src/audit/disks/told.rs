@@ -87,8 +87,10 @@ impl Sighting<'_> {
         let until_known = sent..=self.message.taken + KNOWN_MS;
         // Nodes keep the figures in memory.
         let has_witness = self.nodes().any(|node| schedule.is_up(node, &(sent..=self.now)));
+        // A node that gets SIGTERM says itself what it leaves behind.
+        let is_announced = schedule.ledger.outages.iter().all(|it| schedule.shutdown_of(it).is_some());
         !has_witness
-            || !self.message.owners.iter().all(|owner| schedule.is_up(*owner, &until_known))
+            || !(is_announced || self.message.owners.iter().all(|owner| schedule.is_up(*owner, &until_known)))
             || schedule.any(&(sent..=since), hides)
     }
 
