@@ -128,7 +128,7 @@ class Callers(Values):
             self.refused("could not drain", {}, FILE, *sets)
         for values, sets in [({}, [HOOK]), (variable("BRUIT_TOKEN"), []), ({}, ["settings.trust=any"]), ({}, ["settings.trust=localhost"])]:
             self.assertIn("lifecycle", self.render(values, FILE, *sets)["StatefulSet"])
-        self.assertNotIn("lifecycle", self.render(DAEMONSET, FILE)["DaemonSet"])
+        self.assertNotIn("exec", self.render(DAEMONSET, FILE)["DaemonSet"]["lifecycle"]["preStop"])
 
     def test_prometheus_needs_a_way_in_and_a_scheme_for_its_token(self) -> None:
         scraped, token = DAEMONSET | {"monitoring": {"prometheus": True}}, "monitoring.endpoint.authorization.credentials.name=own"

@@ -107,7 +107,7 @@ impl Catalogue {
     pub(crate) fn left_behind(&self) -> BTreeMap<Leaver, LeftBehind> {
         let (mut open, mut topics, mut settled) = (BTreeMap::new(), Vec::new(), Vec::new());
         for note in self.notes.with_prefix(&[LEFT_BEHIND]) {
-            match postcard::from_bytes::<(Leaver, Part)>(&note.key[1..]) {
+            match postcard::from_bytes::<(Leaver, Part)>(note.key.get(1..).unwrap_or_default()) {
                 Ok((leaver, Part::Sums(sums))) => {
                     drop(open.insert(leaver, LeftBehind { sums, topics: Vec::new() }))
                 }

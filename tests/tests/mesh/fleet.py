@@ -349,11 +349,12 @@ class Recipe(Hosts):
     def setUp(self) -> None:
         super().setUp()
         text = (ROOT / "node/manual/deploying.md").read_text().split("## A fleet")[1].replace("/etc/bruit", ".")
-        common, image, shop, check = re.findall(r"(?s)```\w+\n(.*?)```", text)[:4]
+        files, common, _, image, _, _, shop, check = re.findall(r"(?s)```\w+\n(.*?)```", text)[:8]
+        # tests/deploy/fleet.py runs it with tokens.
         for name, added in {"permanent": "", "image": image, "shop": shop}.items():
-            (self.dir / f"{name}.toml").write_text(common + added)
+            (self.dir / f"{name}.toml").write_text(f'trust = ["localhost"]\n{common}{added}')
         self.safe = [BRUIT, *check.replace("--ignore-away 5m", "--ignore-away 1s").replace("10m", "90s").split()[1:]]
-        self.sh(f"{BRUIT} key generate > secret")
+        self.sh(files.replace("bruit key", f"{BRUIT} key"))
 
     def boot(self, host: Host, number: int, kind: str = "image", *flags: str) -> Process:
         settings = "permanent" if number <= 3 else kind

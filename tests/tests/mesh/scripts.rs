@@ -49,5 +49,8 @@ fn the_name_of_a_host_in_statsd() {
 
 #[test]
 fn the_recipe_for_a_fleet() {
-    python(&["mesh/fleet.py", "Recipe"], &[Need::Namespaces, Need::Program("curl")]);
+    python(
+        &["mesh/fleet.py", "Recipe"],
+        &[Need::Namespaces, Need::Program("curl"), Need::Program("openssl")],
+    );
 }

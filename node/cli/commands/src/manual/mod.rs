@@ -220,7 +220,8 @@ mod tests {
                        omit pack-destination save-dev save-optional strip-components backend concurrency no-tasks queue worker \
                        workers preload nocapture raw namespace values audience hosts \
                        http master processes module lazy-apps enable-threads harakiri max-requests \
-                       cheap cheaper idle mount single-interpreter reset-then-reuse-values";
+                       cheap cheaper idle mount single-interpreter reset-then-reuse-values \
+                       http-socket hook-master-start gevent drain-priority-config";
         let mut flags: BTreeSet<String> = foreign.split(' ').map(str::to_owned).collect();
         // clap adds these when it parses.
         flags.extend(["help", "version"].map(str::to_owned));
