@@ -121,7 +121,7 @@ class Direction:
             return None
         if not self.line.rate:
             return now
-        self.busy_until = max(now, self.busy_until) + size / self.line.rate
+        self.busy_until = max(now, self.busy_until) + size / float(self.line.rate)
         return self.busy_until
 
 

@@ -14,7 +14,7 @@ const mode = process.argv[2]
 const address = process.env.NSQD_TCP_ADDRESS
 let writer
 
-// Node.js 20 has no SQLite. A folder stands for a table, and a name in it for a unique key.
+// A folder stands for a table, and a name in it for a unique key.
 const insert = (table, key) => fs.mkdirSync(`${table}/${key}`, { recursive: true })
 
 function connectWriter (onReady) {

@@ -33,7 +33,7 @@ function once (queue, message) {
   }
 }
 
-// Node.js 20 has no SQLite. A folder of links is a table with a unique key too.
+// A folder of links is a table with a unique key.
 function insert (order, id) {
   try {
     fs.symlinkSync(id, `charges/${order}`)

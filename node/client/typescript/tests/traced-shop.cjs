@@ -4,10 +4,8 @@
 
 const { propagation, trace } = require('@opentelemetry/api')
 const { HttpInstrumentation } = require('@opentelemetry/instrumentation-http')
-const { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } = require('@opentelemetry/sdk-trace-node')
 
-const exporter = new InMemorySpanExporter()
-new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).register()
+const exporter = require('./spans.cjs')()
 new HttpInstrumentation()
 
 const http = require('node:http')

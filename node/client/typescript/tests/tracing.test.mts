@@ -1,14 +1,13 @@
 import { context, propagation, SpanStatusCode, trace } from '@opentelemetry/api'
-import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node'
 import { Client, worker } from 'bruit'
 import { test } from 'bruit/vitest'
 import { expect } from 'vitest'
 
+import recordSpans from './spans.cjs'
 import { proxy, QUEUE, received } from './stage.mjs'
 
 test('a trace and its baggage go on in the handler', async ({ bruitNode }) => {
-  const exporter = new InMemorySpanExporter()
-  new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).register()
+  const exporter = recordSpans()
   const checkout = trace.getTracer('shop').startSpan('checkout')
   const baggage = propagation.createBaggage({ tenant: { value: 'north' } })
   await context.with(propagation.setBaggage(trace.setSpan(context.active(), checkout), baggage), async () => {
