@@ -12,7 +12,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 150
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The packages are built and tested in namespaces.
       options: --privileged
     steps:

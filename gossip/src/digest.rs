@@ -266,9 +266,9 @@ mod tests {
             ],
             names: vec![(7, 9)],
         };
-        let bytes = postcard::to_allocvec(&facts(OWNERS_MAX)).unwrap();
+        let bytes = postcard::to_vec(&facts(OWNERS_MAX)).unwrap();
         assert_eq!(postcard::from_bytes::<Digest>(&bytes).unwrap(), facts(OWNERS_MAX));
-        let bytes = postcard::to_allocvec(&facts(OWNERS_MAX + 1)).unwrap();
+        let bytes = postcard::to_vec(&facts(OWNERS_MAX + 1)).unwrap();
         assert!(postcard::from_bytes::<Digest>(&bytes).is_err());
     }
 
@@ -292,7 +292,7 @@ mod tests {
         while writer.push(&Record::End { upto: 1 << 40 }, 0) {}
         let payload = writer.finish();
         assert!(payload.has_more());
-        let bytes = postcard::to_allocvec(&payload).unwrap();
+        let bytes = postcard::to_vec(&payload).unwrap();
         assert!((20..=40).contains(&bytes.len()), "{}", bytes.len());
         assert_eq!(postcard::from_bytes::<Payload>(&bytes).unwrap(), payload);
         assert!(postcard::from_bytes::<Payload>(&[0, 255, 255, 255, 255, 15]).is_err());

@@ -15,7 +15,7 @@ use crate::tree;
 /// The directory of the profile that the running test was built with, such as `target/debug`.
 pub(crate) fn profile() -> PathBuf {
     let test = env::current_exe().expect("the running test has a path");
-    test.ancestors().nth(2).expect("a test lies in <target>/<profile>/deps").to_owned()
+    test.ancestors().nth(5).expect("a test lies in <profile>/build/<package>/<hash>/out").to_owned()
 }
 
 pub(crate) fn root() -> PathBuf {

@@ -121,7 +121,7 @@ pub(super) fn restamped((name, id, entry): &Keyed, stamp: Stamp) -> Option<Vec<u
 }
 
 pub(super) fn key(name: &Name, id: BoundaryId, entry: Entry) -> Option<Vec<u8>> {
-    postcard::to_extend(&(name, id, entry), PREFIX.to_vec()).ok()
+    super::notes::key_of(PREFIX.to_vec(), &(name, id, entry))
 }
 
 /// Notes that have the same `slot` in place of their command's stamp replace each other.
@@ -156,7 +156,7 @@ impl Catalogue {
     pub(crate) fn record(&mut self, name: &Name, id: BoundaryId, entries: &[Entry]) -> Vec<Vec<u8>> {
         // Some clients confirm their queues at every start. Of those that the same nodes have followed, the latest is enough.
         let repeats = id.verb == Verb::Confirm && entries.contains(&Entry::Given);
-        let hash = || bytes_hash(postcard::to_stdvec(entries).unwrap_or_default().into_iter());
+        let hash = || bytes_hash(postcard::to_vec(entries).unwrap_or_default().into_iter());
         let slot = repeats.then(|| Stamp::from_bits(hash()));
         let mut notes = Vec::from_iter(entries.iter().filter_map(|entry| to_note(name, id, *entry, slot)));
         if id.verb == Verb::Delete && entries.contains(&Entry::Given) {

@@ -98,7 +98,7 @@ impl Catalogue {
     }
 
     fn write_part(&mut self, now: Now, leaver: Leaver, part: &Part) -> Option<(NewsKey, Bytes)> {
-        let key = postcard::to_extend(&(leaver, part), vec![LEFT_BEHIND]).ok()?;
+        let key = super::notes::key_of(vec![LEFT_BEHIND], &(leaver, part))?;
         u8::try_from(key.len()).ok()?;
         self.write_note(now, &key, &[])
     }

@@ -377,6 +377,11 @@ impl Catalogue {
     }
 }
 
+/// A note's key: the encoding of `parts` behind a `prefix`.
+pub(super) fn key_of(mut prefix: Vec<u8>, parts: &impl serde::Serialize) -> Option<Vec<u8>> {
+    postcard::to_extend(parts, &mut prefix).ok().map(|()| prefix)
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

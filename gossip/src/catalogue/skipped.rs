@@ -34,11 +34,11 @@ impl Catalogue {
         if self.skipped(channel, self.me).is_some_and(|known| known.end == numbers.end) {
             return None;
         }
-        let key = postcard::to_extend(&(numbers.start, numbers.end), prefix(channel, self.me)?).ok()?;
+        let key = super::notes::key_of(prefix(channel, self.me)?, &(numbers.start, numbers.end))?;
         self.write_note(now, &key, &[])
     }
 }
 
 fn prefix(channel: &Name, owner: NodeId) -> Option<Vec<u8>> {
-    postcard::to_extend(&(channel, owner), vec![SKIPPED]).ok()
+    super::notes::key_of(vec![SKIPPED], &(channel, owner))
 }

@@ -156,7 +156,7 @@ pub(super) fn about(id: u64) -> About {
 /// Exchange what both nodes lack, in three legs, as bytes. Return the number of changes.
 pub(super) fn exchange(now: Now, a: &mut Node, b: &mut Node, limit: usize) -> usize {
     let sent = |payload: Payload| -> Payload {
-        let bytes = postcard::to_allocvec(&payload).unwrap();
+        let bytes = postcard::to_vec(&payload).unwrap();
         assert!(bytes.len() <= limit, "{} > {limit}", bytes.len());
         postcard::from_bytes(&bytes).unwrap()
     };

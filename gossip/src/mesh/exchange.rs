@@ -443,7 +443,7 @@ fn take_rows(rest: &mut &[u8]) -> Option<Vec<(Member<Peer>, bool)>> {
 
 fn put_part(leg: &mut Vec<u8>, part: &impl Serialize) {
     // Serialising into memory cannot fail; the reader refuses an empty part.
-    let bytes = postcard::to_allocvec(part).unwrap_or_default();
+    let bytes = postcard::to_vec(part).unwrap_or_default();
     leg.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     leg.extend_from_slice(&bytes);
 }

@@ -6,7 +6,6 @@
 use std::{ffi::OsString, process::ExitCode};
 
 /// Run the command line `argv`, program name included. The binary was built from `commit`, made `seconds` after 1970.
-#[must_use]
 pub fn main(
     argv: impl Iterator<Item = OsString>,
     commit: Option<&'static str>,

@@ -358,7 +358,7 @@ pub(crate) async fn consume<F: Future<Output = ()>>(
         }
         kind => kind.stops() && fault.hits_consumers_of(&consumer.queue),
     };
-    for starts in 1.. {
+    for starts in 1..=u64::MAX {
         let consumer = &consumer.process(number, starts);
         let life = async {
             // A worker that pulls keeps its place from one node to the next.

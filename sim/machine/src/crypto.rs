@@ -10,7 +10,6 @@ use rustls::{
     Error, NamedGroup, PeerMisbehaved,
     crypto::{
         ActiveKeyExchange, CryptoProvider, GetRandomFailed, SecureRandom, SharedSecret, SupportedKxGroup,
-        ring,
     },
 };
 use x25519_dalek::{PublicKey, StaticSecret};
@@ -22,7 +21,7 @@ use crate::dice::Dice;
 /// rustls wants `'static` sources of randomness, so each process leaks a few hundred bytes.
 pub fn provider(dice: Dice) -> Arc<CryptoProvider> {
     let chance: &'static Chance = Box::leak(Box::new(Chance(Mutex::new(dice))));
-    Arc::new(CryptoProvider { kx_groups: vec![chance], secure_random: chance, ..ring::default_provider() })
+    Arc::new(CryptoProvider { kx_groups: vec![chance], secure_random: chance, ..bruit_env::real::crypto() })
 }
 
 /// A source of random bytes and of key pairs.

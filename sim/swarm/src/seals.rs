@@ -103,9 +103,9 @@ impl LegacySealer {
         let mut packet = vec![1];
         packet.extend_from_slice(&self.key_id());
         packet.extend_from_slice(&self.me.to_be_bytes());
-        packet.extend(postcard::to_stdvec(&self.generation).unwrap_or_default());
+        packet.extend(postcard::to_vec(&self.generation).unwrap_or_default());
         packet.extend_from_slice(&self.salt.to_be_bytes());
-        packet.extend(postcard::to_stdvec(&self.counter).unwrap_or_default());
+        packet.extend(postcard::to_vec(&self.counter).unwrap_or_default());
         let mut sealed = datagram.to_vec();
         let key = self.key(self.me, self.generation, self.salt);
         let tag = key.seal_in_place_separate_tag(nonce(self.counter), Aad::from(&packet), &mut sealed);

@@ -161,7 +161,9 @@ pub fn sample<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> 
 #[doc(hidden)]
 pub fn own_binary(name: &str) -> Command {
     let test = env::current_exe().expect("the running test has a path");
-    Command::new(test.ancestors().nth(2).expect("a test lies in <target>/<profile>/deps").join(name))
+    Command::new(
+        test.ancestors().nth(5).expect("a test lies in <profile>/build/<package>/<hash>/out").join(name),
+    )
 }
 
 /// Return the error for a scenario that does not exist.

@@ -359,7 +359,7 @@ fn no_answer_and_no_log_has_more_of_a_url_than_its_host() {
         ["a notification", "failed: it responded with"].iter().all(|it| shown()[0].contains(it))
     });
     for text in shown() {
-        assert!(text.contains(&server.address().to_string()) && !text.contains("S3CRET"), "{text}");
+        assert!(text.contains(&server.address()) && !text.contains("S3CRET"), "{text}");
     }
     assert!(server.requests().iter().all(|request| request.contains("/S3CRET?key=S3CRET")));
 }

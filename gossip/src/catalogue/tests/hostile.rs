@@ -162,7 +162,7 @@ proptest! {
         saved.extend(&bytes);
         Node::new(2).catalogue.restore(&saved);
         let mut framed = vec![0];
-        framed.extend(postcard::to_allocvec(&bytes).unwrap());
+        framed.extend(postcard::to_vec(&bytes).unwrap());
         let payload: Payload = postcard::from_bytes(&framed).unwrap();
         node.catalogue.merge(now(2), OTHER, &payload);
         if let Ok(digest) = postcard::from_bytes(&bytes) {
@@ -188,7 +188,7 @@ proptest! {
         listener.make(now(0), &name("t1"));
         let news = teller.news();
         let answer = teller.catalogue.answer(now(1), &listener.catalogue.digest(), 1 << 20);
-        for good in news.iter().map(|item| item.to_vec()).chain([postcard::to_allocvec(&answer).unwrap()]) {
+        for good in news.iter().map(|item| item.to_vec()).chain([postcard::to_vec(&answer).unwrap()]) {
             let mut bytes = good;
             for (place, value) in &flips {
                 let place = place.index(bytes.len());

@@ -214,7 +214,7 @@ async fn read_body(api: &Api, request: &Parts, body: Body) -> Result<(Received, 
 
 async fn answer_peer(api: Arc<Api>, request: Request) -> Response {
     async fn answer<Q: Question>(api: &Api, question: &[u8]) -> Option<Vec<u8>> {
-        postcard::to_stdvec(&postcard::from_bytes::<Q>(question).ok()?.answer(api).await).ok()
+        postcard::to_vec(&postcard::from_bytes::<Q>(question).ok()?.answer(api).await).ok()
     }
     let (request, body) = request.into_parts();
     let Ok(question) = api.front.body(&request, body, QUESTION_MAX).await else {

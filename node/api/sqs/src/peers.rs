@@ -53,7 +53,7 @@ pub(crate) async fn ask_all<Q: Question>(
     if peers.is_empty() {
         return BTreeMap::new();
     }
-    let body = postcard::to_stdvec(question).expect("a question has no part that postcard cannot write");
+    let body = postcard::to_vec(question).expect("a question has no part that postcard cannot write");
     let answers = api.node().mesh.post(peers, (Q::PATH, &body), Q::TIMEOUT).await;
     let reply = |answer: std::result::Result<(u16, bytes::Bytes), String>| match answer {
         Ok((200, body)) => postcard::from_bytes(&body).map_or(Reply::Older, Reply::Answered),

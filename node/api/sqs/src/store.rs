@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     fn sent<T: DeserializeOwned>(answer: impl Serialize) -> T {
-        let bytes = postcard::to_stdvec(&Result::Ok(answer)).unwrap();
+        let bytes = postcard::to_vec(&Result::Ok(answer)).unwrap();
         postcard::from_bytes::<Result<T>>(&bytes).unwrap().unwrap()
     }
 

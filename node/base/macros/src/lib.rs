@@ -32,7 +32,7 @@ mod keyword {
 #[proc_macro_attribute]
 pub fn compiled_once(option: TokenStream, function: TokenStream) -> TokenStream {
     let is_send = parse_macro_input!(option as Option<keyword::local>).is_none();
-    let ItemFn { attrs, vis, sig, block } = parse_macro_input!(function);
+    let ItemFn { attrs, vis, sig, block, .. } = parse_macro_input!(function);
     if sig.asyncness.is_none() || !sig.generics.params.is_empty() {
         let why = "only an `async fn` without generic parameters can be compiled once";
         return syn::Error::new_spanned(sig, why).into_compile_error().into();
@@ -70,8 +70,7 @@ fn is_associated(signature: &Signature) -> bool {
 fn without_patterns(mut signature: Signature) -> Signature {
     for (place, input) in signature.inputs.iter_mut().enumerate() {
         match input {
-            FnArg::Receiver(receiver) if receiver.reference.is_none() => receiver.mutability = None,
-            FnArg::Receiver(_) => {}
+            FnArg::Receiver(receiver) => receiver.mutability = None,
             FnArg::Typed(parameter) => {
                 let name = match &*parameter.pat {
                     Pat::Ident(named) => named.ident.clone(),
@@ -106,7 +105,7 @@ struct OneLifetime;
 
 impl VisitMut for OneLifetime {
     fn visit_receiver_mut(&mut self, receiver: &mut Receiver) {
-        if let Some((_, lifetime)) = &mut receiver.reference {
+        if let syn::ReceiverKind::Reference(_, lifetime, _) = &mut receiver.kind {
             *lifetime = Some(parse_quote!('call));
         }
         visit_mut::visit_receiver_mut(self, receiver);
@@ -118,7 +117,7 @@ impl VisitMut for OneLifetime {
     }
 
     /// `fn(&str)` has a lifetime of its own.
-    fn visit_type_bare_fn_mut(&mut self, _: &mut syn::TypeBareFn) {}
+    fn visit_type_fn_ptr_mut(&mut self, _: &mut syn::TypeFnPtr) {}
 
     fn visit_lifetime_mut(&mut self, lifetime: &mut Lifetime) {
         if lifetime.ident == "_" {

@@ -200,7 +200,7 @@ mod tests {
             assert!(rows.get(1).is_none_or(|direct| direct.batch_bytes == 8192));
             fs::remove_file(dir.path().join("x")).unwrap();
         }
-        run(&args).unwrap();
+        assert_eq!(run(&args).unwrap(), ExitCode::SUCCESS);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use bruit_layers::Verifier;
-use rustls::{ClientConfig, ClientConnection, crypto::ring, pki_types::ServerName};
+use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
 
 /// The encryption of a connection.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ impl Tls {
     /// # Errors
     /// The cryptography library supports no version of TLS, which does not happen in practice.
     pub(super) fn begin(address: SocketAddr) -> Result<Self> {
-        let crypto = Arc::new(ring::default_provider());
+        let crypto = Arc::new(bruit_env::real::crypto());
         let anyone = Arc::new(Verifier::anyone(&crypto));
         let config = ClientConfig::builder_with_provider(crypto)
             .with_safe_default_protocol_versions()

@@ -38,7 +38,8 @@ pub(super) fn run(args: &GenerateArgs, mut root: clap::Command) -> anyhow::Resul
         What::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut root, "bruit", &mut script);
-            table::print(&String::from_utf8(script)?)
+            table::print(&String::from_utf8(script)?)?;
+            Ok(ExitCode::SUCCESS)
         }
         What::Man { dir } => {
             let written =

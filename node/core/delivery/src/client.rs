@@ -294,7 +294,7 @@ impl Client {
             // Only requests make room for workers. Otherwise a link would fetch the message again for nobody, and a late ack
             // would find it taken.
             let lowered = |ready: u64| Some(ready.saturating_sub(count));
-            let _ = self.ready.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lowered);
+            let _ = self.ready.try_update(Ordering::Relaxed, Ordering::Relaxed, lowered);
         }
         self.in_flight.fetch_sub(count, Ordering::Relaxed);
         self.signal.wake();

@@ -94,8 +94,9 @@ impl EncodedTopics {
 }
 
 /// Append a value in postcard's format.
-pub(crate) fn extended(bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, bytes).expect("writing to memory cannot fail")
+pub(crate) fn extended(mut bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, &mut bytes).expect("writing to memory cannot fail");
+    bytes
 }
 
 /// A segment that is no longer written.

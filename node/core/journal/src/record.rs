@@ -217,24 +217,49 @@ macro_rules! entries {
     };
 }
 
-entries!(/// Ranges of sequence numbers.
-    Spans, Span, SPAN_LEN, parse_span);
-entries!(/// Messages held by a channel.
-HeldList, Held, HELD_LEN, |bytes| {
-    let length = u32_at(bytes, HELD_LEN).unwrap_or(0);
-    Some(Held { sequence: u64_at(bytes, 0)?, due: u64_at(bytes, 8)?, attempts: u16_at(bytes, 16)?, length })
-});
-entries!(/// Messages that a channel has to redeliver.
-RedeliveryList, Redelivery, REDELIVERY_LEN, |bytes| Some(Redelivery { span: parse_span(bytes)?, due: u64_at(bytes, 12)? }));
-entries!(/// Places in a segment.
-Runs, IndexRun, RUN_LEN, |bytes| {
-    Some(IndexRun {
-        span: parse_span(bytes)?,
-        offset: u32_at(bytes, 12)?,
-        len: u32_at(bytes, 16)?,
-        due: u64_at(bytes, 20)?,
-    })
-});
+entries!(
+    /// Ranges of sequence numbers.
+    Spans,
+    Span,
+    SPAN_LEN,
+    parse_span
+);
+entries!(
+    /// Messages held by a channel.
+    HeldList,
+    Held,
+    HELD_LEN,
+    |bytes| {
+        let length = u32_at(bytes, HELD_LEN).unwrap_or(0);
+        Some(Held {
+            sequence: u64_at(bytes, 0)?,
+            due: u64_at(bytes, 8)?,
+            attempts: u16_at(bytes, 16)?,
+            length,
+        })
+    }
+);
+entries!(
+    /// Messages that a channel has to redeliver.
+    RedeliveryList,
+    Redelivery,
+    REDELIVERY_LEN,
+    |bytes| Some(Redelivery { span: parse_span(bytes)?, due: u64_at(bytes, 12)? })
+);
+entries!(
+    /// Places in a segment.
+    Runs,
+    IndexRun,
+    RUN_LEN,
+    |bytes| {
+        Some(IndexRun {
+            span: parse_span(bytes)?,
+            offset: u32_at(bytes, 12)?,
+            len: u32_at(bytes, 16)?,
+            due: u64_at(bytes, 20)?,
+        })
+    }
+);
 
 fn parse_span(bytes: &[u8]) -> Option<Span> {
     Some(Span { first: u64_at(bytes, 0)?, count: u32_at(bytes, 8)? })

@@ -377,10 +377,10 @@ mod tests {
     fn answers_with_and_without_times_are_read_by_either_release() {
         type Older = (Vec<Key>, Option<(NodeId, u64)>, u64);
         let older: Older = (Vec::new(), None, 7);
-        let mut keys: Keys = postcard::from_bytes(&postcard::to_extend(&older, Vec::new()).unwrap()).unwrap();
+        let mut keys: Keys = postcard::from_bytes(&postcard::to_vec(&older).unwrap()).unwrap();
         assert_eq!((keys.clock_ms, keys.times.len()), (7, 0));
         keys.times.push(NonZeroU64::new(5));
-        let newer = postcard::to_extend(&keys, Vec::new()).unwrap();
+        let newer = postcard::to_vec(&keys).unwrap();
         assert_eq!(postcard::from_bytes::<Older>(&newer).unwrap().2, 7);
     }
 

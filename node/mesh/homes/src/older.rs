@@ -191,7 +191,7 @@ pub(crate) async fn backlogs(
     }
     let asked = question.asked.iter().copied().chain(peers.iter().map(|peer| peer.id)).collect();
     let topics = question.channels.iter().map(|it| it.topic.clone()).collect();
-    let body = postcard::to_stdvec(&Oldest { topics, asked }).ok()?;
+    let body = postcard::to_vec(&Oldest { topics, asked }).ok()?;
 
     let read = |(other, answer): (NodeId, Result<(u16, bytes::Bytes), String>)| {
         let (_, body) = answer.ok().filter(|(status, _)| *status == 200)?;

@@ -111,7 +111,7 @@ mod tests {
     }
 
     fn sent<T: DeserializeOwned>(answer: &impl Serialize) -> T {
-        postcard::from_bytes(&postcard::to_stdvec(answer).unwrap()).unwrap()
+        postcard::from_bytes(&postcard::to_vec(answer).unwrap()).unwrap()
     }
 
     fn heard(answer: &impl Serialize) -> PublishError {

@@ -80,7 +80,7 @@ fn sum(parts: impl IntoIterator<Item = At<TopicRow>>) -> TopicRow {
         // Taken out first, or the node's part of the topic would repeat all its channels.
         let mut channels = mem::take(&mut row.channels);
         channels.iter_mut().for_each(|row| row.nodes = vec![At { at: at.clone(), value: row.clone() }]);
-        sum.add(TopicRow { channels, nodes: vec![At { at: at.clone(), value: row.clone() }], ..row });
+        sum.add(TopicRow { channels, nodes: vec![At { at, value: row.clone() }], ..row });
     }
     sum
 }

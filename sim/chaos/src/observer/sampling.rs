@@ -69,7 +69,7 @@ impl Observer {
     /// Record what `bruit doctor` says and what it counts, at one node after the other.
     pub(crate) async fn consult(self) {
         let interval = Duration::from_millis(INTERVAL_MS);
-        for turn in 0.. {
+        for turn in 0..=usize::MAX {
             sleep(interval).await;
             let running = Vec::from_iter(self.board.now.lock().running.clone());
             let Some((node, process)) = running.get(turn % running.len().max(1)) else { continue };

@@ -20,7 +20,7 @@ impl Observer {
     /// Record when they exist, at one node after the other.
     pub(crate) async fn list_channels(self) {
         let watched = unused::audited(&self.board.plan);
-        for turn in 0.. {
+        for turn in 0..=usize::MAX {
             sleep(INTERVAL).await;
             let running = self.running();
             let Some((_, node)) = running.get(turn % running.len().max(1)) else { continue };

@@ -43,7 +43,7 @@ pub fn env(data_plane: Handle, background: Handle) -> Env {
         net: net(None),
         disk: Arc::new(disk::RealDisk::new(background.clone(), Platform::NATIVE)),
         entropy: Arc::new(SystemEntropy(Platform::NATIVE)),
-        crypto: Arc::new(rustls::crypto::ring::default_provider()),
+        crypto: Arc::new(crypto()),
         wall: Arc::new(SystemClock),
         spawn: spawn(data_plane),
         background: spawn(background),
@@ -111,6 +111,15 @@ impl Spawn for TokioSpawn {
     fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
         self.gossip.clone()
     }
+}
+
+/// The cryptography of all TLS and QUIC.
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, and is the one library for all cryptography here"
+)]
+pub fn crypto() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ fn counted(at_once: usize) -> (Conn, Arc<AtomicUsize>, Arc<Mutex<Vec<u8>>>) {
 
 /// A node's side of a handshake that the client never answers.
 fn waiting() -> ServerConnection {
-    let crypto = Arc::new(rustls::crypto::ring::default_provider());
+    let crypto = Arc::new(bruit_env::real::crypto());
     let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
     let builder = ServerConfig::builder_with_provider(crypto).with_safe_default_protocol_versions().unwrap();

@@ -13,7 +13,7 @@ const GREETING: &[u8] = b"hello";
 
 /// Make a node's TLS and that of a client that trusts it, for the given versions or for all.
 fn pair(versions: &[&'static rustls::SupportedProtocolVersion]) -> (ServerConnection, ClientConnection) {
-    let crypto = Arc::new(rustls::crypto::ring::default_provider());
+    let crypto = Arc::new(bruit_env::real::crypto());
     let CertifiedKey { cert, signing_key } = generate_simple_self_signed(["node".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(signing_key.serialize_der().into());
     let server = ServerConfig::builder_with_provider(Arc::clone(&crypto))

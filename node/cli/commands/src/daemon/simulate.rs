@@ -93,7 +93,7 @@ pub(crate) fn run(args: &SimulateArgs) -> Result<ExitCode> {
             remark!("bruit: the run of seed {first} has no message to explain {subject} with");
             return Ok(NOT_FOUND.into());
         };
-        return print(&story);
+        return print(&story).map(|()| ExitCode::SUCCESS);
     }
     let mut report = sweep(&plan, first, args.seeds, |report| report.findings.is_empty())?;
     if let Some(other) = other {

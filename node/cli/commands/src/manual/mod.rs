@@ -109,7 +109,8 @@ fn find(words: &str) -> anyhow::Result<ExitCode> {
     }
     let entry =
         |hit: &Hit| format!("{}\n{}", command_for(&hit.section), layout::excerpt(&hit.excerpt, width()));
-    table::print(&String::from_iter(hits.iter().map(entry)))
+    table::print(&String::from_iter(hits.iter().map(entry)))?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// The command that shows a section. It has nothing that a shell would interpret, so it can be pasted.
@@ -126,11 +127,11 @@ fn width() -> usize {
 
 fn show(markdown: &str) -> anyhow::Result<ExitCode> {
     if !io::stdout().is_terminal() {
-        return table::print(markdown);
+        return table::print(markdown).map(|()| ExitCode::SUCCESS);
     }
     let plain = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let text = layout::lay_out(markdown, width(), !plain);
-    if page(&text)? { Ok(ExitCode::SUCCESS) } else { table::print(&text) }
+    if page(&text)? { Ok(ExitCode::SUCCESS) } else { table::print(&text).map(|()| ExitCode::SUCCESS) }
 }
 
 /// Pass `text` to the user's pager, or to `less`. Returns false if there is none.

@@ -397,7 +397,6 @@ impl Answer {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_types, reason = "the server of these tests is outside of the node")]
 mod tests {
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},

@@ -1,6 +1,6 @@
 //! The flags that commands share which ask a node and show its answer.
 
-use std::{io, process::ExitCode};
+use std::io;
 
 use clap::Args;
 use serde_json::Value;
@@ -23,17 +23,13 @@ pub(crate) struct ShowArgs {
 
 impl ShowArgs {
     /// Print `document`, or the table that `render` makes of it. Its argument says whether that should be wide.
-    pub(crate) fn print(
-        &self,
-        document: &Value,
-        render: impl FnOnce(bool) -> String,
-    ) -> anyhow::Result<ExitCode> {
+    pub(crate) fn print(&self, document: &Value, render: impl FnOnce(bool) -> String) -> anyhow::Result<()> {
         let text = match Output::or_suitable(self.output) {
             // JSON escapes only the control characters of ASCII.
             Output::Json => format!("{document:#}\n"),
             output => render(output == Output::Wide),
         };
         write(&mut escapes::guarded(io::stdout()), text)?;
-        Ok(ExitCode::SUCCESS)
+        Ok(())
     }
 }

@@ -70,8 +70,9 @@ pub async fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn line(event: &Event, wide: bool) -> String {
-    let time =
-        Timestamp::from_millisecond(event.at_ms as i64).unwrap_or_default().to_zoned(TimeZone::system());
+    let time = Timestamp::from_millisecond(event.at_ms as i64)
+        .unwrap_or_default()
+        .to_zoned_datetime(TimeZone::system());
     let mark = match event.level {
         Level::Error => '!',
         Level::Warning => '-',

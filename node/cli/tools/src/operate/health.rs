@@ -70,7 +70,7 @@ pub async fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
     let reasons = wait(timeout, async || ask(&http, &probe).await).await?;
     if reasons.is_empty() {
-        return table::print("ok\n");
+        return table::print("ok\n").map(|()| ExitCode::SUCCESS);
     }
     for reason in reasons {
         table::print(&format!("{}\n", table::printable(&reason.message)))?;

@@ -329,7 +329,7 @@ fn headers(message: &Message) -> String {
 
 pub(super) fn moment(nanoseconds: i128, format: &str) -> String {
     let time = Timestamp::from_nanosecond(nanoseconds).unwrap_or_default();
-    time.to_zoned(TimeZone::system()).strftime(format).to_string()
+    time.to_zoned_datetime(TimeZone::system()).strftime(format).to_string()
 }
 
 /// Skip messages in a channel.

@@ -103,7 +103,8 @@ pub async fn run(args: &KeyArgs) -> anyhow::Result<ExitCode> {
     let (mesh, operation) = match &args.command {
         KeyCommand::Generate => {
             private::restrict_output(private::SECRET);
-            return table::print(&format!("{}\n", Secret::new(random()?).reveal()));
+            return table::print(&format!("{}\n", Secret::new(random()?).reveal()))
+                .map(|()| ExitCode::SUCCESS);
         }
         KeyCommand::List(mesh) => (mesh, Operation::List),
         KeyCommand::Install { key, mesh } => (mesh, Operation::Install { key: given(key)? }),

@@ -33,7 +33,8 @@ pub async fn run(args: &LookupArgs) -> anyhow::Result<ExitCode> {
     let http = args.show.node.http();
     let found = lookup(&http, &args.topic).await?;
     let found = queues::known(&http, &QueueName::new(&args.topic, None), found).await?;
-    args.show.print(&found, |wide| lookup_table(&found, wide))
+    args.show.print(&found, |wide| lookup_table(&found, wide))?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Ask the node at `http` about a topic, and for all its producers. `None` if the mesh does not know it.

@@ -72,7 +72,8 @@ pub async fn run(args: &MembersArgs) -> anyhow::Result<ExitCode> {
     if args.watch {
         return watch(&http, output).await;
     }
-    table::print(&text(&http, &members(&http).await?, output).await)
+    table::print(&text(&http, &members(&http).await?, output).await)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn forget(http: &Http, node: &str, args: &MembersArgs) -> anyhow::Result<ExitCode> {
@@ -99,7 +100,7 @@ async fn forget(http: &Http, node: &str, args: &MembersArgs) -> anyhow::Result<E
     let left = answer.json().unwrap_or_else(|_| json!({ "channels": [] }));
     // Only on request: scripts have always got the sentence.
     if args.output == Some(Output::Json) {
-        return table::print(&format!("{left:#}\n"));
+        return table::print(&format!("{left:#}\n")).map(|()| ExitCode::SUCCESS);
     }
     say!("{} is forgotten", table::printable(node));
     if let Some(advice) = left["advice"].as_str() {

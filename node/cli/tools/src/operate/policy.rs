@@ -280,7 +280,8 @@ async fn list(show: &ShowArgs, target: &str) -> anyhow::Result<ExitCode> {
     policies.retain(|policy| !is_route(&policy.key));
     let home: Option<HomeRow> = http::read(&document["home"], "names the topic's home")?;
     let table = if policies.is_empty() { "no policies\n".to_owned() } else { rendered(&policies) };
-    show.print(&document, |_| format!("{table}{}", home.as_ref().map(home_line).unwrap_or_default()))
+    show.print(&document, |_| format!("{table}{}", home.as_ref().map(home_line).unwrap_or_default()))?;
+    Ok(ExitCode::SUCCESS)
 }
 
 fn home_line(HomeRow { at, term, waiting }: &HomeRow) -> String {

@@ -95,7 +95,8 @@ pub async fn run(args: &RouteArgs) -> anyhow::Result<ExitCode> {
                 topic.as_ref().map(|topic| format!("?topic={}", escaped(topic.as_str()))).unwrap_or_default();
             let document = show.node.http().json(&format!("/routes{topic}")).await?;
             let Routes { routes } = read(&document, "shows its routes")?;
-            show.print(&document, |_| listed(&routes))
+            show.print(&document, |_| listed(&routes))?;
+            Ok(ExitCode::SUCCESS)
         }
         Action::Explain { topic, body, headers, show } => explain(topic, body, headers, show).await,
     }
@@ -111,7 +112,8 @@ async fn change(route: &Named, verb: &str, done: &str) -> anyhow::Result<ExitCod
         404 if answer.message() != "NOT_FOUND" => return Err(stop(NOT_FOUND, answer.message())),
         _ => answer.ensure_success()?,
     }
-    table::print(&format!("the route from {source} to {target} is {done}{}\n", reach(&answer)?))
+    table::print(&format!("the route from {source} to {target} is {done}{}\n", reach(&answer)?))?;
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn explain(
@@ -134,7 +136,8 @@ async fn explain(
         table.row([topic.to_string(), if *stores { "yes" } else { "no" }.to_owned(), from, which]);
     }
     let dropped = if topics.iter().any(|it| it.stores) { "" } else { "no topic would store this message\n" };
-    show.print(&document, |_| table.render() + dropped)
+    show.print(&document, |_| table.render() + dropped)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 fn which(route: &RouteRow) -> String {

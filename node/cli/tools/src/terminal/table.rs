@@ -1,9 +1,6 @@
 //! The output of commands: a table for people, JSON for programs.
 
-use std::{
-    io::{self, IsTerminal, Write},
-    process::ExitCode,
-};
+use std::io::{self, IsTerminal, Write};
 
 use bruit_log::escape_directions;
 use clap::ValueEnum;
@@ -70,7 +67,7 @@ impl Table {
 /// Milliseconds since 1970 in this machine's time zone, to the minute.
 pub(crate) fn local_time(ms: u64) -> String {
     let time = Timestamp::from_millisecond(ms as i64).unwrap_or_default();
-    time.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M").to_string()
+    time.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%d %H:%M").to_string()
 }
 
 /// `text` without control characters, and with direction controls spelt out.
@@ -82,10 +79,10 @@ pub(crate) fn printable(text: &str) -> String {
 ///
 /// # Errors
 /// Standard output cannot be written.
-pub fn print(text: &str) -> anyhow::Result<ExitCode> {
+pub fn print(text: &str) -> anyhow::Result<()> {
     let text = if io::stdout().is_terminal() { escape_directions(text) } else { text.into() };
     write(&mut io::stdout(), text.as_bytes())?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Write and flush. Return `false` if the reader has stopped reading.

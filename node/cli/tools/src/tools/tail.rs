@@ -242,7 +242,7 @@ mod tests {
         };
         let (args, mut printed) = (args(&node, &["-n", "2", "--print-topic"]), captured.clone());
         let (outcome, ()) = tokio::join!(tail(&args, &mut printed), served);
-        outcome.unwrap();
+        assert_eq!(outcome.unwrap(), ExitCode::SUCCESS);
         assert_eq!(*captured.0.lock().unwrap(), b"t | one\nt | two\0\n");
     }
 
@@ -262,7 +262,7 @@ mod tests {
         let args = args(&node, &[]);
         let mut captured = ClosedPipe;
         let (outcome, ()) = tokio::join!(tail(&args, &mut captured), served);
-        outcome.unwrap();
+        assert_eq!(outcome.unwrap(), ExitCode::SUCCESS);
         assert_eq!(leaving.recv().await.unwrap(), b"RDY 200\n");
     }
 

@@ -250,7 +250,7 @@ fn from_hex(text: &str) -> Result<[u8; 32], String> {
     let digits: Option<Vec<u32>> = text.chars().map(|c| c.to_digit(16)).collect();
     let digits = digits.filter(|digits| digits.len() == 64).ok_or_else(wrong)?;
     let mut bytes = [0; 32];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
         *byte = pair.iter().fold(0, |value, digit| value << 4 | *digit as u8);
     }
     Ok(bytes)

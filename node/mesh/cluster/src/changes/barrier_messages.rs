@@ -74,7 +74,7 @@ pub(crate) struct Followed {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("writing to memory cannot fail")
+    postcard::to_vec(message).expect("writing to memory cannot fail")
 }
 
 pub(crate) async fn receive<T: DeserializeOwned>(stream: &mut PeerStream) -> io::Result<T> {

@@ -69,7 +69,7 @@ pub(crate) async fn save(core: &Core, saved: &mut Vec<Cancelled>) {
 }
 
 fn encode(all: &[Cancelled]) -> Vec<u8> {
-    let list = postcard::to_stdvec(all).unwrap_or_default();
+    let list = postcard::to_vec(all).unwrap_or_default();
     [digest(&SHA256, &list).as_ref(), &list].concat()
 }
 

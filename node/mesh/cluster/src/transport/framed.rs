@@ -119,7 +119,8 @@ fn split_frame(read: &mut BytesMut, frame_max: usize) -> io::Result<Option<Bytes
 
 /// The frame that has a message in postcard.
 pub fn frame_of(message: &impl Serialize) -> Bytes {
-    let mut frame = postcard::to_extend(message, vec![0; LENGTH_LEN]).expect("writing to memory cannot fail");
+    let mut frame = vec![0; LENGTH_LEN];
+    postcard::to_extend(message, &mut frame).expect("writing to memory cannot fail");
     let len = (frame.len() - LENGTH_LEN) as u32;
     frame[..LENGTH_LEN].copy_from_slice(&len.to_le_bytes());
     frame.into()

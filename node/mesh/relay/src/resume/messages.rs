@@ -102,7 +102,7 @@ pub(crate) fn parse_age(ask: &[u8]) -> Option<Duration> {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).unwrap_or_default()
+    postcard::to_vec(value).unwrap_or_default()
 }
 
 #[cfg(test)]

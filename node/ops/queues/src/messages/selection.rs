@@ -244,7 +244,7 @@ mod tests {
 
     /// Ways to write a time that was `ago` minutes before `now`.
     fn forms(ms: u64, now: u64, zone: &TimeZone) -> Vec<String> {
-        let time = jiff::Timestamp::from_millisecond(ms as i64).unwrap().to_zoned(zone.clone());
+        let time = jiff::Timestamp::from_millisecond(ms as i64).unwrap().to_zoned_datetime(zone.clone());
         let text = |format: &str| time.strftime(format).to_string();
         let mut forms = vec![
             format!("-{}m", (now - ms) / MINUTE),
@@ -308,7 +308,7 @@ mod tests {
             let from_ms = now - ago * MINUTE;
             let to_ms = from_ms + long * MINUTE;
             // Nobody asks for what will be published tomorrow.
-            let date = |ms: u64| jiff::Timestamp::from_millisecond(ms as i64).unwrap().to_zoned(zone.clone()).date();
+            let date = |ms: u64| jiff::Timestamp::from_millisecond(ms as i64).unwrap().to_zoned_datetime(zone.clone()).date();
             prop_assume!(date(to_ms) <= date(now));
             let from = forms(from_ms, now, &zone);
             // What is still to come is written as a time of day, or not at all.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bruit_wire::parse_duration;
 use jiff::{
-    Timestamp, Zoned,
+    Timestamp, ZonedDateTime,
     civil::{Date, DateTime, Time, Weekday},
     fmt::{strtime::BrokenDownTime, temporal::DateTimeParser},
     tz::{Offset, TimeZone, TimeZoneDatabase},
@@ -132,9 +132,9 @@ pub fn exact(ms: u64, zone: &TimeZone) -> String {
     at_zone(ms, zone).strftime("%Y-%m-%dT%H:%M:%S%.f%:z").to_string()
 }
 
-fn at_zone(ms: u64, zone: &TimeZone) -> Zoned {
+fn at_zone(ms: u64, zone: &TimeZone) -> ZonedDateTime {
     let time = Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(i64::MAX));
-    time.unwrap_or(Timestamp::MAX).to_zoned(zone.clone())
+    time.unwrap_or(Timestamp::MAX).to_zoned_datetime(zone.clone())
 }
 
 fn before(now_ms: u64, ago: Duration) -> u64 {
@@ -208,7 +208,7 @@ fn of_calendar(text: &str, now_ms: u64, zone: &TimeZone) -> Option<ParsedTime> {
         },
     };
     let now = Timestamp::from_millisecond(i64::try_from(now_ms).ok()?).ok()?;
-    let today = Zoned::new(now, zone.clone()).date();
+    let today = ZonedDateTime::new(now, zone.clone()).date();
     let day_before = |days: i8| today.checked_sub(jiff::Span::new().days(days)).ok();
     let (last, again) = match day.to_ascii_lowercase().as_str() {
         "" => (today, Some(1)),
@@ -281,7 +281,7 @@ fn offset_zone(sign: i32, text: &str) -> Option<TimeZone> {
 }
 
 fn at(time: DateTime, zone: &TimeZone) -> Option<u64> {
-    u64::try_from(time.to_zoned(zone.clone()).ok()?.timestamp().as_millisecond()).ok()
+    u64::try_from(time.to_zoned_datetime(zone.clone()).ok()?.timestamp().as_millisecond()).ok()
 }
 
 /// `6:30` is 06:30.

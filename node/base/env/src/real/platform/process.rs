@@ -41,7 +41,7 @@ impl Platform {
                 }
             }
             Self::Portable => {
-                let random = rustls::crypto::ring::default_provider().secure_random;
+                let random = crate::real::crypto().secure_random;
                 random.fill(bytes).expect("the kernel gives random bytes");
             }
         }

@@ -129,7 +129,7 @@ impl Search {
 pub(in crate::operate) fn second(ms: u64) -> String {
     Timestamp::from_millisecond(ms as i64)
         .unwrap_or_default()
-        .to_zoned(TimeZone::system())
+        .to_zoned_datetime(TimeZone::system())
         .strftime("%F %T")
         .to_string()
 }

@@ -3,7 +3,7 @@
 use anyhow::bail;
 use bruit_wire::TopicName;
 use clap::Args;
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 
 use crate::system::hostname;
 
@@ -58,7 +58,7 @@ impl Names {
             format.push_str(".gz");
         }
         let names = Self { format, datetime: args.datetime_format.clone() };
-        if let Err(error) = jiff::fmt::strtime::format(&names.datetime, &Zoned::now()) {
+        if let Err(error) = jiff::fmt::strtime::format(&names.datetime, &ZonedDateTime::now()) {
             bail!("--datetime-format {:?}: {error}", names.datetime);
         }
         Ok(names)
@@ -77,7 +77,7 @@ impl Names {
     /// The name of a file that begins now, with its number left open.
     pub(super) fn now(&self) -> String {
         // The format was checked at the start.
-        let datetime = jiff::fmt::strtime::format(&self.datetime, &Zoned::now()).unwrap_or_default();
+        let datetime = jiff::fmt::strtime::format(&self.datetime, &ZonedDateTime::now()).unwrap_or_default();
         self.format.replace("<DATETIME>", &datetime)
     }
 }
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn names_are_made_as_nsq_to_file_makes_them() {
-        let year = Zoned::now().year();
+        let year = ZonedDateTime::now().year();
         let uname = rustix::system::uname();
         let host = uname.nodename().to_string_lossy().split('.').next().unwrap().to_owned();
         let topic = TopicName::new("t#ephemeral").unwrap();

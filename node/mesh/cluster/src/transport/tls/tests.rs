@@ -13,7 +13,7 @@ const A: NodeId = NodeId::new(0xa);
 const B: NodeId = NodeId::new(0xb);
 
 fn crypto() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(real::crypto())
 }
 
 fn keyring(numbers: &[u8]) -> Keyring {

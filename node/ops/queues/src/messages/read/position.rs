@@ -137,9 +137,9 @@ impl Position {
     }
 
     pub(super) fn to_text(&self) -> String {
-        let mut content = postcard::to_allocvec(self).unwrap_or_default();
+        let mut content = postcard::to_vec(self).unwrap_or_default();
         if !self.uncopied.is_empty() {
-            content.extend(postcard::to_allocvec(&self.uncopied).unwrap_or_default());
+            content.extend(postcard::to_vec(&self.uncopied).unwrap_or_default());
         }
         format!("{PREFIX}{}", BASE64.encode([&content[..], &hash(&content)].concat()))
     }
