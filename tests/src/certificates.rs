@@ -60,7 +60,7 @@ impl Certified {
 
     /// TLS configuration of a server that shows this certificate.
     pub fn server(&self) -> Arc<ServerConfig> {
-        let crypto = Arc::new(bruit_env::real::crypto());
+        let crypto = crypto();
         let builder = ServerConfig::builder_with_provider(crypto).with_safe_default_protocol_versions();
         let builder = builder.expect("versions that exist").with_no_client_auth();
         let made = builder.with_single_cert(vec![self.certificate.clone()], self.key.clone_key());
@@ -159,7 +159,7 @@ impl Authority {
     ) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone()).expect("an authority");
-        let crypto = Arc::new(bruit_env::real::crypto());
+        let crypto = crypto();
         let builder = ClientConfig::builder_with_provider(crypto).with_protocol_versions(versions);
         let builder = builder.expect("versions that exist").with_root_certificates(roots);
         Arc::new(match certified {
@@ -174,7 +174,7 @@ pub fn trusting_client(
     versions: &[&'static SupportedProtocolVersion],
     certified: &Certified,
 ) -> Arc<ClientConfig> {
-    let crypto = Arc::new(bruit_env::real::crypto());
+    let crypto = crypto();
     let schemes = crypto.signature_verification_algorithms.supported_schemes();
     let builder = ClientConfig::builder_with_provider(crypto).with_protocol_versions(versions);
     let builder = builder.expect("versions that exist").dangerous();
@@ -261,4 +261,9 @@ fn extent(element: &[u8]) -> (usize, usize) {
         0x82 => (4, u16::from_be_bytes([element[2], element[3]]).into()),
         _ => panic!("a certificate is shorter than 64 KiB"),
     }
+}
+
+#[expect(deprecated, reason = "bruit has this provider too")]
+fn crypto() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }

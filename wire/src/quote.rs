@@ -1,6 +1,8 @@
 //! Go's `%q`. NSQ quotes bad names with it in its error texts, and some clients compare the whole text.
 
-use std::fmt::Write;
+use std::{fmt::Write, sync::LazyLock};
+
+use regex::Regex;
 
 /// Quote `bytes` as Go's `%q` does: in double quotes, with Go's escapes, and `\xNN` for bytes that are not
 /// UTF-8. The result is at most six times as long as `bytes`, plus two.
@@ -33,16 +35,12 @@ fn push_escaped(quoted: &mut String, c: char) {
     }
 }
 
-/// Whether Go's `%q` leaves `c` as it is. Both languages print letters, marks, numbers, punctuation and symbols.
-/// Rust's `escape_debug` also escapes a combining mark without a letter before it, so ask it about `c` after a
-/// letter.
+/// Whether Go's `%q` leaves `c` as it is: a letter, mark, number, punctuation or symbol.
 fn is_printable(c: char) -> bool {
-    let mut buffer = [0; 5];
-    let (letter, rest) = buffer.split_at_mut(1);
-    letter.fill(b'a');
-    let len = c.encode_utf8(rest).len();
-    let text = buffer.get(..=len).and_then(|bytes| std::str::from_utf8(bytes).ok()).unwrap_or_default();
-    text.escape_debug().nth(1) == Some(c)
+    #[cfg_attr(not(test), expect(clippy::expect_used, reason = "the pattern is a constant"))]
+    static PRINTABLE: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"[\pL\pM\pN\pP\pS]").expect("the pattern is valid"));
+    PRINTABLE.is_match(c.encode_utf8(&mut [0; 4]))
 }
 
 fn push_formatted(quoted: &mut String, text: std::fmt::Arguments<'_>) {

@@ -25,7 +25,8 @@ pub(crate) struct Api {
 impl Api {
     /// Send a request to some node, and return its JSON.
     pub(crate) async fn call(&self, mut request: Request<Bytes>) -> Result<Value> {
-        if let Some(name) = self.name.as_ref().and_then(|name| HeaderValue::try_from(name).ok()) {
+        if let Some(name) = self.name.as_ref().and_then(|name| HeaderValue::from_bytes(name.as_bytes()).ok())
+        {
             request.headers_mut().insert("bruit-client", name);
         }
         let response = Box::pin(self.nodes.ask(&request)).await?;

@@ -200,7 +200,7 @@ fn to_http_finishes_what_a_server_has_taken_and_delivers_the_rest_again() {
         "to-http",
         "--topic=t",
         "--consumer-opt=default_requeue_delay,0s",
-        "--header=X-Extra: yes",
+        "--header=X-Extra: sí",
         "-n",
         "1",
     ];
@@ -214,7 +214,7 @@ fn to_http_finishes_what_a_server_has_taken_and_delivers_the_rest_again() {
         let request = requests.recv_timeout(wait::TIMEOUT).unwrap();
         assert!(request.starts_with("POST /in?x=1 HTTP/1."), "{request}");
         assert!(
-            request.contains("Content-Type: text/plain\r\n") && request.contains("X-Extra: yes\r\n"),
+            request.contains("Content-Type: text/plain\r\n") && request.contains("X-Extra: sí\r\n"),
             "{request}"
         );
         assert!(request.ends_with("a message"), "{request}");

@@ -168,9 +168,9 @@ pub fn turned_away(error: ApiError) -> Response {
     ([(CONNECTION, "close"), (RETRY_AFTER, "1")], error).into_response()
 }
 
-/// Add a hint to an answer. One that is not fit for a header is left out.
+/// Add a hint to an answer, as UTF-8. One that is not fit for a header is left out.
 pub fn hinted(mut response: Response, hint: Option<String>) -> Response {
-    if let Some(hint) = hint.and_then(|hint| HeaderValue::try_from(hint).ok()) {
+    if let Some(hint) = hint.and_then(|hint| HeaderValue::from_bytes(hint.as_bytes()).ok()) {
         response.headers_mut().append(HINT, hint);
     }
     response
@@ -265,4 +265,17 @@ fn with_headers(body: Body, content_type: Option<HeaderValue>) -> Response {
     }
     response.headers_mut().insert(NSQ_CONTENT_TYPE, NSQ_VERSION_1);
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hint_may_name_any_text_but_no_second_line() {
+        let hint =
+            |text: &str| hinted(Response::default(), Some(text.to_owned())).headers().get(HINT).cloned();
+        assert_eq!(hint("Zoë may not publish").unwrap().as_bytes(), "Zoë may not publish".as_bytes());
+        assert_eq!(hint("one\ntwo"), None);
+    }
 }

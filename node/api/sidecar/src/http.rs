@@ -318,7 +318,7 @@ impl Front {
 
         let mut passed = http::Request::new(Bytes::from_owner(Sent(body)));
         *passed.headers_mut() = headers_for_node(&mut request);
-        if let Ok(name) = HeaderValue::try_from(&self.settings.name) {
+        if let Ok(name) = HeaderValue::from_bytes(self.settings.name.as_bytes()) {
             passed.headers_mut().entry(bruit_http::front::CLIENT_NAME).or_insert(name);
         }
         *passed.uri_mut() = request.uri.path_and_query().cloned().map(Into::into).unwrap_or_default();

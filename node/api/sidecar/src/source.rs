@@ -159,7 +159,7 @@ impl From<Failure> for SourceError {
 
 impl Remote {
     pub(crate) fn new(env: &Env, nodes: &Nodes, name: &str) -> Self {
-        let name = HeaderValue::try_from(name).ok();
+        let name = HeaderValue::from_bytes(name.as_bytes()).ok();
         Self(Arc::new(Shared { env: env.clone(), nodes: nodes.clone(), name, channels: Mutex::default() }))
     }
 

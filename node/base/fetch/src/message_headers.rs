@@ -121,7 +121,8 @@ mod tests {
     use super::*;
 
     fn stored(request: &[(&str, &str)]) -> Result<Vec<(String, Vec<u8>)>, String> {
-        let request = request.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+        let value_of = |text: &str| HeaderValue::from_bytes(text.as_bytes()).unwrap();
+        let request = request.iter().map(|(name, value)| (name.parse().unwrap(), value_of(value)));
         let block = from_http(&request.collect())?;
         Ok(block.headers().iter().map(|(name, value)| (name.to_owned(), value.to_vec())).collect())
     }

@@ -21,7 +21,7 @@ impl Shared {
             let error = Error::withheld(&server.endpoint, why);
             return Err(if node.is_seed { error } else { Error::new(ErrorKind::Unreachable, error) });
         }
-        HeaderValue::try_from(format!("Bearer {token}"))
+        HeaderValue::from_bytes(format!("Bearer {token}").as_bytes())
             .map_err(|_| Error::new(ErrorKind::Invalid, "a token is one line of text"))
     }
 

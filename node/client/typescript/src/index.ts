@@ -1,3 +1,4 @@
+/// <reference types="node" preserve="true" />
 export { Client } from './client.js'
 export type { ClientOptions } from './connection.js'
 export type { Duration } from './duration.js'

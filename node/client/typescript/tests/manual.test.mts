@@ -22,7 +22,7 @@ beforeAll(async () => {
   for (const name of ['package.json', 'dist']) cpSync(name, `${cwd}/node_modules/bruit/${name}`, { recursive: true })
   writeFileSync(`${cwd}/package.json`, '{ "type": "module" }')
   writeFileSync(`${cwd}/vitest.config.js`, 'export default { test: { testTimeout: 120_000 } }')
-  await run('tsc', ['--strict', '--skipLibCheck', '--module', 'nodenext', ...examples.map(([, name]) => name)])
+  await run('tsc', ['--ignoreConfig', '--strict', '--skipLibCheck', '--module', 'nodenext', ...examples.map(([, name]) => name)])
 })
 afterAll(() => rmSync(cwd, { recursive: true }))
 

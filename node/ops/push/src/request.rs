@@ -26,7 +26,8 @@ pub(crate) fn of(frame: &Bytes, attempts: u16, queue: &Queue, target: &PushTarge
     let headers = request.headers_mut();
     message_headers::to_http(message.headers, headers);
     if !headers.contains_key(CONTENT_TYPE) {
-        let of_entry = target.content_type.as_ref().and_then(|text| HeaderValue::try_from(text).ok());
+        let of_entry =
+            target.content_type.as_ref().and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok());
         headers
             .extend(of_entry.or_else(|| is_json(message.body).then_some(JSON)).map(|it| (CONTENT_TYPE, it)));
     }

@@ -360,7 +360,7 @@ fn redirect(request: &Request, mut path: String) -> Response {
         path.push('?');
         path.push_str(query);
     }
-    let Ok(location) = HeaderValue::try_from(path) else {
+    let Ok(location) = HeaderValue::from_bytes(path.as_bytes()) else {
         return reply::not_found();
     };
     (status, [(LOCATION, location)]).into_response()

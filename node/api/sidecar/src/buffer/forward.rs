@@ -318,7 +318,9 @@ impl Buffer {
         mut request: Request<Bytes>,
         sending: Duration,
     ) -> Result<Response<Bytes>, Hold> {
-        request.headers_mut().extend(HeaderValue::try_from(&self.name).ok().map(|name| (CLIENT_NAME, name)));
+        request
+            .headers_mut()
+            .extend(HeaderValue::from_bytes(self.name.as_bytes()).ok().map(|name| (CLIENT_NAME, name)));
         request.headers_mut().insert(FORWARDED, HeaderValue::from_static("true"));
         let began = Instant::now();
         let answer = Box::pin(self.nodes.ask_slowly(&request, sending)).await;

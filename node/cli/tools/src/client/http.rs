@@ -241,8 +241,8 @@ impl Http {
         let server = self.server_for_token(bounds).await.map_err(explain)?;
         let withheld = server.and_then(|server| self.client().dialer().check_token_for(server).err());
         if let Some(server) = server.filter(|_| withheld.is_none()) {
-            let token =
-                HeaderValue::try_from(format!("Bearer {token}")).context("the token cannot be sent")?;
+            let token = HeaderValue::from_bytes(format!("Bearer {token}").as_bytes())
+                .context("the token cannot be sent")?;
             request.headers_mut().insert(AUTHORIZATION, token);
             return self.client().fetch(server, request, bounds).await.map_err(explain);
         }

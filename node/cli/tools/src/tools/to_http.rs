@@ -110,12 +110,15 @@ impl Sender {
         let mut headers = HeaderMap::new();
         for header in &args.header {
             let (name, value) = header.split_once(':').unwrap_or_default();
-            let named = HeaderName::try_from(name.trim()).ok().zip(HeaderValue::try_from(value.trim()).ok());
+            let named = HeaderName::try_from(name.trim())
+                .ok()
+                .zip(HeaderValue::from_bytes(value.trim().as_bytes()).ok());
             let (name, value) = named.with_context(|| format!("--header {header:?}: write NAME: VALUE"))?;
             headers.append(name, value);
         }
         if !gets {
-            let kind = HeaderValue::try_from(&args.content_type).context("--content-type cannot be sent")?;
+            let kind = HeaderValue::from_bytes(args.content_type.as_bytes())
+                .context("--content-type cannot be sent")?;
             headers.entry(CONTENT_TYPE).or_insert(kind);
         }
         let targets: anyhow::Result<Vec<Target>> = urls.iter().map(|url| Target::parse(url, gets)).collect();

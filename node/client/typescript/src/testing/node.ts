@@ -1,3 +1,4 @@
+/// <reference types="node" preserve="true" />
 // `bruit/testing`: a real node for a test, with any test runner.
 
 import { mkdtemp, rm } from 'node:fs/promises'
