@@ -143,6 +143,17 @@ fn a_channel_may_go_only_after_its_limit_whatever_the_clocks_say() {
 }
 
 #[test]
+fn a_deletion_during_the_setup_is_not_taken_for_one_by_a_slow_clock() {
+    let is_wrong = |behind_ms: i64| {
+        let mut scene = deleted(&faults(&format!("0s clock n2 by -{behind_ms}ms")), 99);
+        scene.evidence().deletions[0].stamped -= behind_ms;
+        fails(&scene, Check::InUse)
+    };
+    assert!(!is_wrong(62_000));
+    assert!(is_wrong(30_000) && is_wrong(3_600_000));
+}
+
+#[test]
 fn a_consumer_loses_its_channel_only_if_its_host_has_vanished() {
     assert!(
         may_delete(&faults("45s partition n1 for 30s"), 99)

@@ -23,6 +23,8 @@ const EVENT_MS: u64 = 5000;
 const LATE_MAX_MS: u64 = 15_000;
 /// How long a consumer may stay after its last sign, and the deletion take.
 const SLACK_MS: u64 = 6000;
+/// For how long the channels may exist before the plan begins, and its consumers with it.
+const SETUP_MS: i64 = 120_000;
 
 pub(super) fn judge(schedule: &Schedule<'_>, found: &mut Violations) {
     for deletion in &schedule.evidence.deletions {
@@ -43,6 +45,11 @@ pub(super) fn judge(schedule: &Schedule<'_>, found: &mut Violations) {
 
 /// When the host's clock has shown the time of an event. One that has jumped back shows some times twice.
 fn true_times(schedule: &Schedule<'_>, deletion: &Deletion) -> Vec<u64> {
+    // It may be from the setup, even if a clock that was set back shows that time again.
+    if (-SETUP_MS..0).contains(&deletion.stamped) {
+        return Vec::new();
+    }
+
     let node = schedule.position(&deletion.host);
     let is_its = |it: &Fault| it.kind == Kind::Clock && node.is_some_and(|node| it.nodes().contains(&node));
     let jumps = Vec::from_iter(schedule.during(&(0..=u64::MAX)).filter(|(it, _)| is_its(it)));
