@@ -18,6 +18,9 @@ use crate::{
 const PER_PING: usize = 3;
 /// Nodes notice a death at about the same time. Smaller differences are not corrected.
 const TOLERANCE: Duration = Duration::from_secs(10);
+/// For how long a member of a small mesh may have had no ping, and how many such members a node that leaves tells.
+const UNTOLD: Duration = Duration::from_secs(3);
+const NEWCOMERS_MAX: usize = 8;
 
 impl Mesh {
     /// Name some random members that are down or have left, if there is room.
@@ -36,6 +39,19 @@ impl Mesh {
             let item = item.to_bytes();
             if item.len() <= builder.room() {
                 builder.push(&item);
+            }
+        }
+    }
+
+    /// Before a goodbye, name them to the members that no ping may have reached yet. A new node whose only peer leaves would
+    /// otherwise take itself for the last of its mesh.
+    pub(super) fn tell_newcomers(&mut self, now: Now) {
+        let newcomers = self.roster.active().filter(|it| it.peer.id != self.me.id && it.age(now) < UNTOLD);
+        for to in Vec::from_iter(newcomers.map(|entry| entry.peer.gossip).take(NEWCOMERS_MAX)) {
+            let mut builder = Builder::news();
+            self.add_down_members(now, &mut builder);
+            if builder.has_news() {
+                self.send(to, builder.finish());
             }
         }
     }

@@ -108,6 +108,7 @@ impl Mesh {
         }
 
         self.flush_news(now);
+        self.tell_newcomers(now);
         // SWIM alone would only say that the node is down. The news goes out at once, since no later packet will carry it.
         self.tell(NewsId::Left(self.me.id), Item::Left(self.me).to_bytes());
         // In a small mesh, foca's packets use up nearly all tellings, and may all be redirected to one member that has just gone.

@@ -194,6 +194,21 @@ fn a_node_that_starts_later_learns_who_has_left() {
 }
 
 #[test]
+fn a_node_learns_who_is_away_from_a_peer_that_leaves_at_once() {
+    let mut net = Net::of(2);
+    net.input(address(1), Input::Leave);
+    net.run(ms(60_000));
+    net.start(2, 1);
+    net.join(2, 0);
+    net.run(ms(20));
+    assert_eq!(net.in_state(2, MemberState::Left), [0; 0], "no ping has come yet");
+
+    net.input(address(0), Input::Leave);
+    net.run(ms(20));
+    assert_eq!(net.in_state(2, MemberState::Left), [0, 1]);
+}
+
+#[test]
 fn a_ping_cannot_declare_a_live_member_down() {
     let mut net = Net::of(3);
     let (now, peer) = (net.clock(), net.node(2).me);
