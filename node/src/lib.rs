@@ -1,8 +1,8 @@
 //! A bruit node: a message queue that speaks NSQ and keeps what it acknowledged.
 //!
 //! In reading order: [`run`] is the only wiring. [`bruit_env`] is the outside world. A message comes in through
-//! [`bruit_clients`] or [`bruit_admin::http`], is staged in a topic of the [`bruit_broker`], is written to the [`bruit_journal`] by
-//! the broker's commit loop, and goes out through [`bruit_clients`] again. The [`bruit_cluster`] finds other nodes and tells them
+//! [`bruit_nsq`] or [`bruit_rest::http`], is staged in a topic of the [`bruit_broker`], is written to the [`bruit_journal`] by
+//! the broker's commit loop, and goes out through [`bruit_nsq`] again. The [`bruit_cluster`] finds other nodes and tells them
 //! what this node holds; messages of other nodes come through the [`bruit_relay`].
 
 mod admission;

@@ -3,9 +3,7 @@
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_access::auth::Auth;
-use bruit_admin::http::{self, HttpState};
 use bruit_broker::{Broker, Location, Tasks};
-use bruit_clients::{Parts, ServerFacts, serve_routed};
 use bruit_cluster::{Choice, MeshHandle, MeshReady, Namesake, policies};
 use bruit_config::{Config, NSQ_VERSION, Options, Ports, Role, TlsRequired};
 use bruit_env::{
@@ -19,12 +17,14 @@ use bruit_journal::RecoveryReport;
 use bruit_layers::{TlsAcceptor, follow_certificate};
 use bruit_lookupd::Registry;
 use bruit_monitor::{health, statsd, watch::Watch};
+use bruit_nsq::{Parts, ServerFacts, serve_routed};
 use bruit_parts::NodeParts;
 use bruit_queues::Queues;
 use bruit_replication::{
     Replication,
     drain::{self, Retiring},
 };
+use bruit_rest::http::{self, HttpState};
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout, timeout_at},

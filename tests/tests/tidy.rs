@@ -142,6 +142,14 @@ fn package(folder: &str) -> String {
     name.trim_matches('"').trim_start_matches("bruit-").to_owned()
 }
 
+#[test]
+fn a_crate_is_called_what_its_folder_is_called() {
+    // The program's package has the program's name, because users install it by that.
+    let folders = crates().into_iter().filter(|folder| folder != "node/cli");
+    let misnamed = folders.filter(|folder| folder.rsplit('/').next() != Some(&package(folder)));
+    assert_none(&Vec::from_iter(misnamed), "name the package `bruit-` and its folder");
+}
+
 /// The direct dependencies of each crate.
 fn graph() -> BTreeMap<String, BTreeSet<String>> {
     crates().iter().map(|folder| (package(folder), dependencies(folder))).collect()
@@ -196,7 +204,7 @@ fn no_test_file_imports_from_another() {
 
 #[test]
 fn no_protocol_imports_another() {
-    const PROTOCOLS: [&str; 4] = ["admin", "clients", "nsqadmin", "sqs"];
+    const PROTOCOLS: [&str; 4] = ["nsq", "nsqadmin", "rest", "sqs"];
     let graph = graph();
     let mut findings = Vec::new();
     for protocol in PROTOCOLS {

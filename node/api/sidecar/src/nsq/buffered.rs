@@ -13,11 +13,11 @@ mod upstream;
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
-use bruit_clients::{
+use bruit_env::Conn;
+use bruit_nsq::{
     Session,
     deadlines::{Deadlines, Due},
 };
-use bruit_env::Conn;
 use bruit_wire::nsq::{ClientError, Decoder, HEARTBEAT_FRAME, MAGIC_V2, Phase};
 use bytes::{Buf, BytesMut};
 use tokio::{

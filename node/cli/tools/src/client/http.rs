@@ -8,8 +8,8 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer, RequestError};
-use bruit_admin::http::reply::HINT;
 use bruit_fetch::{TokenRule, TokenWithheld, is_loopback};
+use bruit_rest::http::reply::HINT;
 use bruit_wire::{Endpoint, parse_duration, refusal::Code};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, header::AUTHORIZATION};

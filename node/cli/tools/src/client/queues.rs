@@ -8,9 +8,9 @@ use std::{
 };
 
 use bruit_access::http_client::escaped;
-use bruit_admin::watch::rows::{ChannelRow, TopicRow};
 use bruit_cluster::ask::NodeName;
 use bruit_gossip::NodeId;
+use bruit_rest::watch::rows::{ChannelRow, TopicRow};
 use bruit_wire::{
     ChannelName, TopicName,
     human::{counted, grouped},

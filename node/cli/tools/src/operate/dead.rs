@@ -4,12 +4,12 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use bruit_access::http_client::escaped;
-use bruit_admin::{
+use bruit_broker::{dead_letter_channel, is_dead_letter_channel, source_channel};
+use bruit_cluster::ask::Missing;
+use bruit_rest::{
     http::{ErrorGroups, error_kind},
     selection::Selection,
 };
-use bruit_broker::{dead_letter_channel, is_dead_letter_channel, source_channel};
-use bruit_cluster::ask::Missing;
 use bruit_wire::{
     ChannelName, MessageId,
     human::{age, grouped},

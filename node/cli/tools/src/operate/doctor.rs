@@ -4,7 +4,8 @@
 use std::process::ExitCode;
 
 use bruit_access::http_client::escaped;
-use bruit_admin::{
+use bruit_broker::is_dead_letter_channel;
+use bruit_rest::{
     http::Dismissed,
     watch::{
         findings::{Finding, Severity, State},
@@ -13,7 +14,6 @@ use bruit_admin::{
         snapshot::{NodeRow, Snapshot},
     },
 };
-use bruit_broker::is_dead_letter_channel;
 use bruit_wire::human::{count, counted, rate, span};
 use clap::Args;
 use serde_json::{Value, json};

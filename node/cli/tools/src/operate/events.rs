@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use bruit_admin::{
+use bruit_cluster::ask::Missing;
+use bruit_rest::{
     events::event::{Event, Level},
     http::Events,
     selection::SelectionInput,
 };
-use bruit_cluster::ask::Missing;
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bruit_access::http_client::escaped;
-use bruit_admin::{
+use bruit_rest::{
     http::{ChannelStory, Found, Gone, State, Story},
     selection::{Selection, is_ambiguous, may_be_in_body},
 };
@@ -224,7 +224,7 @@ fn place(state: &State) -> String {
         }
         State::Dead { died, died_ms, error, .. } => {
             let why = match (error, died.as_deref()) {
-                (Some(error), _) => &bruit_admin::http::headline(error),
+                (Some(error), _) => &bruit_rest::http::headline(error),
                 (None, Some("requeued")) => {
                     "it failed; its error is not recorded, out of reach, or not open to your token"
                 }

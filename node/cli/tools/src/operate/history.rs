@@ -6,11 +6,11 @@ pub(super) mod search;
 use std::{collections::BTreeSet, process::ExitCode};
 
 use bruit_access::http_client::escaped;
-use bruit_admin::{
+use bruit_cluster::ask::At;
+use bruit_rest::{
     http::{MESSAGES_MAX, Message, Messages, Outcome, Report, headline},
     selection::{Selection, SelectionInput},
 };
-use bruit_cluster::ask::At;
 use bruit_wire::{
     TopicName,
     human::{counted, grouped},

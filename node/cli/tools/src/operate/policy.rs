@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, env, process::ExitCode};
 
 use anyhow::{anyhow, bail};
 use bruit_access::http_client::escaped;
-use bruit_admin::http::{HomeRow, Losses, PolicyRow};
 use bruit_broker::{ALL_KEYS, SQS_HOME, UNCLAIMED, UNUSED, is_route, plain_key};
 use bruit_cluster::ask::{At, Missing};
+use bruit_rest::http::{HomeRow, Losses, PolicyRow};
 use bruit_wire::human::{counted, grouped};
 use clap::{Args, Subcommand};
 use serde_json::Value;

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use bruit_access::{http_client::escaped, message_headers};
-use bruit_admin::http::{Explained, ReachedRow, RouteRow, Routes};
 use bruit_broker::AND;
+use bruit_rest::http::{Explained, ReachedRow, RouteRow, Routes};
 use bruit_wire::TopicName;
 use bytes::Bytes;
 use clap::{Args, Subcommand};

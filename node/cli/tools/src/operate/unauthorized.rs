@@ -3,9 +3,9 @@
 use std::{process::ExitCode, time::Duration};
 
 use bruit_access::auth::Visits;
-use bruit_admin::http::{Checking, Unauthorized};
 use bruit_broker::millis;
 use bruit_cluster::ask::{At, Missing};
+use bruit_rest::http::{Checking, Unauthorized};
 use bruit_wire::{
     human::{grouped, span},
     parse_duration,

@@ -8,8 +8,8 @@ use std::{
 };
 
 use bruit_access::http_client::HttpServer;
-use bruit_admin::watch::rows::TopicRow;
 use bruit_broker::{ERRORS, EVENTS, HOME, Policies, Policy, ReplicationConfig, plain_key};
+use bruit_rest::watch::rows::TopicRow;
 use bruit_wire::{
     Endpoint, TopicName,
     human::{grouped, span},

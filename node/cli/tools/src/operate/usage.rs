@@ -3,9 +3,9 @@
 use std::{cmp::Reverse, collections::BTreeMap, process::ExitCode};
 
 use bruit_access::http_client::escaped;
-use bruit_admin::http::{DiskUsage, UsageRow};
 use bruit_broker::QuotaUsage;
 use bruit_cluster::ask::At;
+use bruit_rest::http::{DiskUsage, UsageRow};
 use bruit_wire::TopicName;
 use clap::Args;
 use serde::Deserialize;

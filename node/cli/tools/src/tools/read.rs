@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use bruit_access::http_client::escaped;
-use bruit_admin::{
+use bruit_rest::{
     http::{MESSAGES_MAX, Message, POSITION_IN_URL_MAX, Reading},
     selection::SelectionInput,
 };

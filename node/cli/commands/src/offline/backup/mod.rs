@@ -11,8 +11,8 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use bruit_admin::watch::RESTORED;
 use bruit_env::Disk;
+use bruit_rest::watch::RESTORED;
 use clap::Args;
 
 use self::manifest::{LOCK, Manifest, write_file};

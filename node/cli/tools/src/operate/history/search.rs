@@ -6,8 +6,8 @@ use std::{
     process::ExitCode,
 };
 
-use bruit_admin::{http::Gone, selection::Selection};
 use bruit_cluster::ask::Missing;
+use bruit_rest::{http::Gone, selection::Selection};
 use bruit_wire::human::grouped;
 use jiff::{Timestamp, tz::TimeZone};
 

@@ -8,9 +8,9 @@ use std::{
 };
 
 use bruit_access::http_client::escaped;
-use bruit_admin::http::{MESSAGES_MAX, Message, Page};
 use bruit_broker::{Key, Policies, Policy, Trial};
 use bruit_plans::json::{list, number, text};
+use bruit_rest::http::{MESSAGES_MAX, Message, Page};
 use bruit_wire::TopicName;
 use serde_json::Value;
 

@@ -4,7 +4,7 @@ use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use bruit_access::{http_client::escaped, message_headers};
-use bruit_admin::selection::ahead;
+use bruit_rest::selection::ahead;
 use bruit_wire::{TopicName, nsq::HeaderBlock, refusal::Code};
 use bytes::Bytes;
 use http::Request;
