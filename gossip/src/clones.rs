@@ -36,7 +36,6 @@ const CLAIM: u8 = 7;
 /// A datagram about clones. Releases up to 0.4.0 drop it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum CloneDatagram {
     /// The sender knows a live member with the receiver's id at another address.
     Elsewhere(Peer),
@@ -46,7 +45,6 @@ pub enum CloneDatagram {
 
 /// What a process says to another that may have its id.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Claim {
     /// The id.
     pub node: NodeId,
@@ -64,7 +62,6 @@ pub struct Claim {
 
 /// What a process makes of another one's claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Precedence {
     /// The claim is about another id, or is its own.
     Unrelated,

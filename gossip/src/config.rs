@@ -106,7 +106,6 @@ impl Pace {
 
 /// The least time between two views that only show the news of other nodes. Making and reading a view costs in proportion to the
 /// `members`, and in a partition news comes without a pause.
-#[doc(hidden)]
 #[must_use]
 pub fn view_interval(members: usize) -> Duration {
     Duration::from_millis(members.clamp(10, 250) as u64)

@@ -68,7 +68,6 @@ impl Interest {
     }
 
     /// The channels that it names. `None` if it covers all.
-    #[doc(hidden)]
     #[must_use]
     pub fn hashes(&self) -> Option<&[ChannelHash]> {
         self.hashes.as_deref()

@@ -52,10 +52,8 @@ pub use catalogue::{
     POLICIES_MAX, POLICY_MAX, Policy, PolicyHistory, Removal, Seniority, Storage, Term, Unsaved, Verb, rank,
     saved_notes,
 };
-#[doc(hidden)]
 pub use catalogue::{PolicyEdit, PushPattern, Step, Unlisted};
 pub use clones::{Claim, CloneDatagram, Precedence};
-#[doc(hidden)]
 pub use config::view_interval;
 pub use digest::{Digest, Payload};
 pub use event::{
@@ -65,7 +63,6 @@ pub use event::{
 pub use identity::{Identity, IdentityError, InvalidNodeId, NodeId};
 pub use interest::{ChannelHash, Interest};
 pub use keyring::{Fingerprint, InvalidFingerprint, KEYS_MAX, Keyring, KeyringError};
-#[doc(hidden)]
 pub use mesh::{CallsElsewhere, FORGET_AFTER_MAX};
 pub use mesh::{
     Excerpt, ExchangeError, Mesh, REMEMBERED, Setup, answered_identity, ask_identity, asked_identity,

@@ -268,7 +268,6 @@ impl Mesh {
     }
 
     /// Whether there is an output, or a newer view than the last one.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_news(&self) -> bool {
         !self.outputs.is_empty() || self.shown != Some((self.members_version, self.catalogue.changed()))
@@ -308,7 +307,6 @@ impl Mesh {
     }
 
     /// Whether this life of a node has retired, or was forgotten at a user's request.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_gone_for_good(&self, peer: &Peer) -> bool {
         self.catalogue.is_gone_for_good(peer)
@@ -340,7 +338,6 @@ impl Mesh {
 
     /// Whether a user has paused a topic or channel on all nodes.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_paused(&self, name: &Name) -> bool {
         self.catalogue.is_paused(name)
     }

@@ -206,7 +206,6 @@ impl Sealer {
 
     /// Return the sender that a packet names. That proves nothing unless its seal was good.
     #[must_use]
-    #[doc(hidden)]
     pub fn sender_of(packet: &[u8]) -> Option<NodeId> {
         Header::parse(packet).ok().map(|(header, _)| header.sender)
     }

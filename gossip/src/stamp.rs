@@ -66,7 +66,6 @@ pub struct Deletion(pub(crate) Stamp);
 
 /// What a node has found by comparing its clock with its peers'.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct MeshTime {
     /// The mesh's time when the node started, in ms since 1970. `None` if the clocks have no majority.
     pub start_ms: Option<u64>,

@@ -191,7 +191,6 @@ impl View {
     }
 
     /// Return how long a member has asked to be awaited once it is gone.
-    #[doc(hidden)]
     #[must_use]
     pub fn forget_after(&self, id: NodeId) -> Duration {
         self.storages.get(&id).map_or(crate::REMEMBERED, |said| said.forget_after)
@@ -210,7 +209,6 @@ impl View {
     }
 
     /// Whether a member says that it has been told to stop. Releases before 0.7.0 do not say.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_stopping(&self, id: NodeId) -> bool {
         self.storages.get(&id).is_some_and(|said| said.is_stopping)
@@ -354,7 +352,6 @@ impl View {
     }
 
     /// Whether a member has an `#ephemeral` channel of this topic, or had one when it went.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_ephemeral_channels(&self, topic: &str) -> bool {
         self.names.channels(topic).any(|(_, channel, mark)| channel.is_ephemeral() && !mark.is_dead())

@@ -22,7 +22,6 @@ const SIZE_MIN: u64 = 1 << 20;
 ///
 /// # Errors
 /// A sentence that says why it cannot be used.
-#[doc(hidden)]
 pub async fn open_buffer(env: &Env, dir: &Path, size: u64, body_max: usize) -> Result<LocalNode, String> {
     open_buffer_with(env, dir, size, body_max, None).await
 }
@@ -31,7 +30,6 @@ pub async fn open_buffer(env: &Env, dir: &Path, size: u64, body_max: usize) -> R
 ///
 /// # Errors
 /// As [`open_buffer`].
-#[doc(hidden)]
 #[bruit_env::compiled_once]
 pub async fn open_buffer_with(
     env: &Env,

@@ -19,7 +19,6 @@ mod running;
 mod scope;
 mod storage;
 
-#[doc(hidden)]
 pub use self::buffer::{open_buffer, open_buffer_with};
 pub use self::{
     data::DataError,
@@ -29,7 +28,6 @@ pub use self::{
 };
 pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard};
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};
-#[doc(hidden)]
 pub use bruit_config::PushDeclaration;
 pub use bruit_config::{
     Alarms, ClassicConfig, ClientAuth, Config, Durability, DurabilityRule, JournalConfig, LatencyConfig,

@@ -44,34 +44,24 @@ pub enum Capability {
     /// It follows the policy `quota`.
     Quotas = 17,
     /// It searches for a comparison and for its text in one pass.
-    #[doc(hidden)]
     Alternatives = 18,
     /// It promotes retries without the scheduled messages, and counts the two apart.
-    #[doc(hidden)]
     RetryPromotion = 19,
     /// As a replica, it reads its copies back when their server retires.
-    #[doc(hidden)]
     ReadBack = 20,
     /// It tells the others how long ago it has changed a policy, and goes by what they tell it.
-    #[doc(hidden)]
     Ages = 22,
     /// It takes the reports of buffering sidecars, and shares them with other nodes.
-    #[doc(hidden)]
     Buffers = 23,
     /// It saves its catalogue when a retiring node asks for that.
-    #[doc(hidden)]
     Saving = 24,
     /// It knows that a node has the durable channels of its topics, and needs no list of them.
-    #[doc(hidden)]
     ImpliedChannels = 27,
     /// It follows the policies `unused` and `unclaimed`, and tells when its channels were last used.
-    #[doc(hidden)]
     UnusedChannels = 30,
     /// As a server, it responds to a replica that stops, and then does not count on it.
-    #[doc(hidden)]
     Stops = 31,
     /// It gives topics with `order` or `dedupe` a home, and votes on homes.
-    #[doc(hidden)]
     ImpliedHomes = 33,
     /// It looks for the messages that a node has left behind as it stopped.
     LeftBehind = 34,
@@ -85,7 +75,6 @@ impl Capabilities {
     /// What 0.1.0 can do.
     pub const NONE: Self = Self(0);
     /// What 0.2.0 can do. It writes a note, but lists nothing there.
-    #[doc(hidden)]
     pub const OF_0_2: Self = Self::NONE
         .with(Capability::Headers)
         .with(Capability::Sqs)
@@ -122,7 +111,6 @@ impl Capabilities {
         .with(Capability::Saving);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_release(version: &str) -> Self {
         if version.starts_with("0.1.") {
@@ -146,13 +134,11 @@ impl Capabilities {
         Self(self.0 | (1 << capability as u8))
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 8]) -> Self {
         Self(u64::from_le_bytes(bytes))
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub const fn to_bytes(self) -> [u8; 8] {
         self.0.to_le_bytes()

@@ -43,14 +43,12 @@ pub mod human;
 mod id;
 pub mod invitation;
 pub mod lookup;
-#[doc(hidden)]
 pub mod mistake;
 mod name;
 pub mod nsq;
 pub mod peer;
 mod quantity;
 mod quote;
-#[doc(hidden)]
 pub mod refusal;
 pub mod registration;
 pub mod relay;
@@ -63,7 +61,6 @@ mod topic_key;
 pub mod trunk;
 pub mod trust;
 
-#[doc(hidden)]
 pub use capabilities::{Capabilities, Capability};
 pub use duration::{InvalidDuration, parse_duration, show_duration};
 pub use endpoint::{Endpoint, InvalidEndpoint, InvalidListening, Listening};

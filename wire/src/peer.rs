@@ -29,7 +29,6 @@ pub const SIDECAR: u8 = 3;
 /// The version with which deliveries outlast their link.
 pub const LEASES: u8 = 4;
 /// The version with which streams can move.
-#[doc(hidden)]
 pub const MOVES: u8 = 5;
 
 /// Whether the release that gossip names for a node speaks only versions before [`SIDECAR`].

@@ -39,7 +39,6 @@ const VERSION: u8 = 1;
 /// Length of a frame before its content.
 pub const HEAD: usize = 5;
 /// The whole frame `stopping`. [`Frame`] cannot grow, so it is read as [`Frame::Later`], and known by its first byte.
-#[doc(hidden)]
 pub const STOPPING: [u8; HEAD] = [16, 0, 0, 0, 0];
 /// Maximum length of any frame but records.
 const SHORT_MAX: u32 = 64 * 1024;

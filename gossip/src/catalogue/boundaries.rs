@@ -55,14 +55,12 @@ pub struct BoundaryId {
 
 impl BoundaryId {
     /// When the command was given, in ms since 1970, if its node's clock was right.
-    #[doc(hidden)]
     #[must_use]
     pub const fn stamped_ms(self) -> u64 {
         self.stamp.ms()
     }
 
     /// Which deletion of its name the command is, if it is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn deletion(self) -> Option<Deletion> {
         (self.verb == Verb::Delete).then_some(Deletion(self.stamp))

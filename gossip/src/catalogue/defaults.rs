@@ -43,7 +43,6 @@ const RELAXED: u32 = 1;
 
 /// How a default's new value compares with its present one. A filter for other messages does both.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Step {
     /// It keeps something that is dropped now.
     pub relaxes: bool,

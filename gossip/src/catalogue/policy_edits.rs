@@ -15,7 +15,6 @@ const SPREAD: u64 = 8_192;
 
 /// What to do with one policy.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub enum PolicyEdit<'a> {
     /// Set it, or unset it for good. With a step, a default remembers the value that it had.
     Set(Option<&'a str>, Option<Step>),

@@ -39,7 +39,6 @@ impl PolicyHistory {
     }
 
     /// Whether it lists a change at this time.
-    #[doc(hidden)]
     #[must_use]
     pub fn contains(&self, time_ms: u64) -> bool {
         self.0.contains(&time_ms)

@@ -25,7 +25,6 @@ const HOST_MAX: usize = 233;
 
 /// A node that is no longer listed, and still awaited.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Unlisted {
     pub node: NodeId,
     pub host: String,

@@ -17,7 +17,6 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 /// Hellos at another address than the one that this node announces, while nothing arrives at that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct CallsElsewhere {
     /// The last node that has called, and at which address.
     pub caller: SocketAddr,
@@ -65,14 +64,12 @@ impl Addressing {
 impl Mesh {
     /// Return the calls that show this node's address to be wrong, if there are any.
     #[must_use]
-    #[doc(hidden)]
     pub fn calls_elsewhere(&self, now: Now) -> Option<CallsElsewhere> {
         self.addressing.recent_calls(now).filter(|calls| calls.last >= calls.first + CALLED_FOR)
     }
 
     /// Return where a peer's packets come from, if that is known to differ from what it announces.
     #[must_use]
-    #[doc(hidden)]
     pub fn other_source(&self, peer: &Peer) -> Option<SocketAddr> {
         let (known, from) = self.addressing.translated?;
         (known.id == peer.id && known.gossip == peer.gossip).then_some(from)

@@ -100,7 +100,6 @@ impl Mesh {
     }
 
     /// The same, but return `false` if a part was refused because its stamp is days ahead.
-    #[doc(hidden)]
     pub fn accept_excerpt(&mut self, now: Now, sender: NodeId, excerpt: &Excerpt) -> bool {
         let mut heard = Vec::from_iter(excerpt.notes.iter().map(|note| self.catalogue.hear_note(now, note)));
         heard.extend(excerpt.marks.iter().map(|mark| self.catalogue.hear(now, sender, mark)));
@@ -137,7 +136,6 @@ impl Mesh {
     }
 
     /// The same for one channel, or for a topic with its channels.
-    #[doc(hidden)]
     pub fn revive_within(&mut self, now: Now, name: &Name) {
         self.catalogue.revive(now, name);
         self.follow_catalogue(now);

@@ -20,14 +20,12 @@ use crate::{
 };
 
 /// The longest that a node can ask to be awaited. What the mesh notes for an absent node lasts a week.
-#[doc(hidden)]
 pub const FORGET_AFTER_MAX: Duration = Duration::from_secs(6 * 24 * 3600);
 /// Members that go down within this time of each other may have been cut off by one partition.
 const TOGETHER: Duration = Duration::from_secs(120);
 
 impl Mesh {
     /// Announce how long the others are to wait for this node once it is gone.
-    #[doc(hidden)]
     pub fn set_forget_after(&mut self, now: Now, time: Duration) {
         let note = self.catalogue.announce_forget_after(now, time.min(FORGET_AFTER_MAX));
         self.tell_notes(note);
@@ -39,7 +37,6 @@ impl Mesh {
     /// The smaller side of a partition must not forget the larger one, or it would take itself for a majority. So the live members
     /// have to outnumber those that went down before or with such a member. One that has said goodbye is no sign of a partition. As
     /// for the policy `unused`, only nodes that keep copies count, if there are any.
-    #[doc(hidden)]
     #[must_use]
     pub fn overdue(&self, now: Now) -> Vec<NodeId> {
         let keeps_copies = |node| self.catalogue.storage_of(node).is_none_or(|disk| disk.holds_copies);
@@ -61,7 +58,6 @@ impl Mesh {
     }
 
     /// For how long the node has known so many others that it forgets some before their time.
-    #[doc(hidden)]
     #[must_use]
     pub fn full_for(&self, now: Now) -> Option<Duration> {
         self.full_since.map(|since| now.elapsed.saturating_sub(since))

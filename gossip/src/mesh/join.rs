@@ -40,7 +40,6 @@ const DOUBLINGS_MAX: u32 = 6;
 
 impl Mesh {
     /// Which of `policies`, `pauses` and `deletions` this node would bring to a mesh that it joins.
-    #[doc(hidden)]
     #[must_use]
     pub fn impositions(&self) -> Vec<&'static str> {
         self.catalogue.impositions()

@@ -62,7 +62,6 @@ impl Mesh {
     }
 
     /// Go on above a clone that is about to give way. Peers may have taken its seals and facts for this node's.
-    #[doc(hidden)]
     pub fn outrank_clone(&mut self, now: Now, generation: u64) {
         if (self.me.generation..GENERATION_MAX).contains(&generation) {
             // Seals only draw level. Peers of earlier releases would drop further clones of that generation without a word.
@@ -73,14 +72,12 @@ impl Mesh {
 
     /// Return this node's generation, unless it has left.
     #[must_use]
-    #[doc(hidden)]
     pub fn generation_as_member(&self) -> Option<u64> {
         (!self.left).then_some(self.me.generation)
     }
 
     /// Return a life of `node` that counts as running, at another address than this one.
     #[must_use]
-    #[doc(hidden)]
     pub fn live_elsewhere(&self, node: NodeId, address: SocketAddr) -> Option<Peer> {
         let mut lives = self.roster.of(node).filter(|entry| entry.is_active()).map(|entry| entry.peer);
         lives.find(|peer| peer.gossip != plain(address))
@@ -88,7 +85,6 @@ impl Mesh {
 
     /// Return the addresses at which another process may be running under this node's id.
     #[must_use]
-    #[doc(hidden)]
     pub fn namesakes(&self, now: Now) -> Vec<SocketAddr> {
         let lives =
             self.roster.of(self.me.id).filter(|entry| entry.peer.gossip != self.me.gossip && !entry.left);
@@ -113,7 +109,6 @@ pub fn ask_identity(address: SocketAddr, nonce: u32) -> Bytes {
 
 /// Return the nonce with which [`ask_identity`] has made this datagram, if it is such a question.
 #[must_use]
-#[doc(hidden)]
 pub fn asked_identity(datagram: &[u8]) -> Option<u32> {
     match Datagram::parse(datagram)? {
         Datagram::Look(look) if look.subject.id == SOMEBODY => Some(look.nonce),

@@ -8,7 +8,6 @@ use crate::{Excerpt, Name, NewsKey, Now, PolicyEdit, catalogue::defaults::Widen,
 /// Most notes of defaults in an excerpt, which has to fit one message. Exchanges bring the rest.
 pub(super) const EXCERPTED_MAX: usize = 10_000;
 
-#[doc(hidden)]
 impl Mesh {
     /// Change policies, each given by its pattern and key, under one stamp. Tell the others.
     pub fn edit_policies(&mut self, now: Now, edits: &BTreeMap<(&str, &str), PolicyEdit<'_>>, by: &str) {

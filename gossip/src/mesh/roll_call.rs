@@ -22,13 +22,11 @@ pub(super) struct RollCall {
 
 impl Mesh {
     /// Begin to count from zero.
-    #[doc(hidden)]
     pub fn begin_roll_call(&mut self) {
         self.roll_call = Some(RollCall { nonce: self.rng.random(), present: BTreeSet::new() });
     }
 
     /// Call up to `count` live members that have not responded yet.
-    #[doc(hidden)]
     pub fn call_roll(&mut self, count: usize) {
         let Some(RollCall { nonce, present }) = &self.roll_call else { return };
         let silent = self.roster.active().filter(|entry| !present.contains(&entry.peer.id));
@@ -39,7 +37,6 @@ impl Mesh {
     }
 
     /// Whether a member has responded since the roll call began.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_present(&self, node: NodeId) -> bool {
         self.roll_call.as_ref().is_some_and(|call| call.present.contains(&node))

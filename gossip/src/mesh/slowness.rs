@@ -15,7 +15,6 @@ const SLOW_SUSPICION: u32 = 8;
 
 impl Mesh {
     /// Say by how much this node, or most of its peers, have lately been late. Probes, verdicts and exchanges then wait longer.
-    #[doc(hidden)]
     pub const fn set_slowness(&mut self, slowness: Duration) {
         self.slowness = slowness;
     }

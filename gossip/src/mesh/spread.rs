@@ -169,7 +169,6 @@ impl Mesh {
     }
 
     /// Say whether this node is stopping, and tell the others.
-    #[doc(hidden)]
     pub fn announce_stopping(&mut self, now: Now, is_stopping: bool) {
         let written = self.catalogue.announce_stopping(now, self.me.generation, is_stopping);
         self.tell_written(now, Vec::from_iter(written));
@@ -182,7 +181,6 @@ impl Mesh {
     }
 
     /// Stamp changes by this time from now on, and judge those of others by it.
-    #[doc(hidden)]
     pub fn set_time(&mut self, now: Now, time: crate::MeshTime) {
         self.catalogue.set_mesh_time(now, time);
         self.follow_catalogue(now);
@@ -220,14 +218,12 @@ impl Mesh {
     }
 
     /// Return the messages that an owner has handed over in a drain, and that came before its channel began.
-    #[doc(hidden)]
     #[must_use]
     pub fn skipped(&self, channel: &Name, owner: NodeId) -> Option<std::ops::Range<u64>> {
         self.catalogue.skipped(channel, owner)
     }
 
     /// Write those of this node down, and tell the others. Return what was news.
-    #[doc(hidden)]
     pub fn set_skipped(&mut self, now: Now, skipped: &[(Name, std::ops::Range<u64>)]) -> Option<Excerpt> {
         let written = skipped
             .iter()
@@ -238,13 +234,11 @@ impl Mesh {
 
     /// Whether the last replica of this life of an absent owner has retired with nothing left.
     #[must_use]
-    #[doc(hidden)]
     pub fn are_copies_finished(&self, owner: &Peer) -> bool {
         self.catalogue.are_copies_finished(owner)
     }
 
     /// Write that down, and tell the others. Return what was news.
-    #[doc(hidden)]
     pub fn note_copies_finished(&mut self, now: Now, owners: &[Peer]) -> Option<Excerpt> {
         let written = owners.iter().filter_map(|it| self.catalogue.note_copies_finished(now, it)).collect();
         self.tell_written(now, written)

@@ -206,7 +206,6 @@ impl Mesh {
 
     /// The members that have responded only through others since the last call, and did so at their probe before too. They are
     /// alive, but the network between them and this node may be broken.
-    #[doc(hidden)]
     pub fn take_reached_indirectly(&mut self) -> Vec<Peer> {
         let addresses = std::mem::take(&mut self.probe.relayed_twice);
         addresses.into_iter().filter_map(|address| Some(self.roster.at(address)?.peer)).collect()

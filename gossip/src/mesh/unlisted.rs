@@ -9,7 +9,6 @@ use crate::{Leaver, LeftBehind, NodeId, Now, Peer, Unlisted, catalogue::NewsKey,
 
 impl Mesh {
     /// Have every node forget a member that is down, but go on awaiting it for the rest of the time that it has announced.
-    #[doc(hidden)]
     pub fn unlist(&mut self, now: Now, node: NodeId, host: &str) {
         let Some(entry) = self.roster.best(node).filter(|entry| !entry.is_active()) else { return };
         let notes = self.catalogue.unlist(now, &entry.peer, host, entry.age(now));
@@ -18,20 +17,17 @@ impl Mesh {
     }
 
     /// The other nodes that are awaited although they are no members.
-    #[doc(hidden)]
     pub fn unlisted(&self, now: Now) -> impl Iterator<Item = Unlisted> {
         self.catalogue.unlisted(now).filter(|it| it.node != self.me.id)
     }
 
     /// Whether a node's write-off is the mesh's own doing, and no user's.
-    #[doc(hidden)]
     #[must_use]
     pub fn was_unlisted(&self, node: NodeId) -> bool {
         self.catalogue.was_unlisted(node)
     }
 
     /// Say that this node stops without unfinished messages.
-    #[doc(hidden)]
     pub fn note_left_nothing(&mut self, now: Now) {
         let note = self.catalogue.note_left_nothing(now, &self.me);
         self.tell_notes(note);
@@ -39,7 +35,6 @@ impl Mesh {
     }
 
     /// Whether this life of a node has said that.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_left_nothing(&self, peer: &Peer) -> bool {
         self.catalogue.has_left_nothing(peer)
@@ -69,7 +64,6 @@ impl Mesh {
     }
 
     /// Stop awaiting an unlisted node.
-    #[doc(hidden)]
     pub fn give_up(&mut self, now: Now, node: NodeId) {
         let generation = self.catalogue.written_off_generation(node);
         let note = generation.and_then(|generation| self.catalogue.write_off(now, node, generation));
@@ -78,7 +72,6 @@ impl Mesh {
 
     /// Whether a node is written off, and has not been a member since. One that drains at every stop often has.
     #[must_use]
-    #[doc(hidden)]
     pub fn stays_written_off(&self, node: NodeId) -> bool {
         match self.roster.best(node) {
             Some(entry) => self.catalogue.is_gone_for_good(&entry.peer),

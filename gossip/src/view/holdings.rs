@@ -20,7 +20,6 @@ impl View {
     }
 
     /// The same for a reader that wants only the topics. Most channels are left out.
-    #[doc(hidden)]
     #[must_use]
     pub fn held_topics(&self, id: NodeId) -> Vec<Holding> {
         self.by_topic(id, self.listed(id))

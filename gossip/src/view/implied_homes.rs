@@ -7,7 +7,6 @@ use crate::{Capability, NodeId};
 
 impl View {
     /// Whether a member's release has no implied homes. What is assumed of a member before its note arrives does not count.
-    #[doc(hidden)]
     #[must_use]
     pub fn predates_implied_homes(&self, node: NodeId) -> bool {
         let has_said = self.storages.contains_key(&node);
@@ -15,7 +14,6 @@ impl View {
     }
 
     /// Return the topics whose channels may differ between this view and another. Some may come twice.
-    #[doc(hidden)]
     pub fn topics_differing<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a TopicName> {
         self.names.unshared(&other.names).chain(other.names.unshared(&self.names)).map(|name| &name.topic)
     }

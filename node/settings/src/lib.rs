@@ -32,7 +32,6 @@ use bruit_config::{Config, Options};
 
 use self::table::{Effect, SETTINGS, Setting, Shape};
 
-#[doc(hidden)]
 pub use self::push::PushEntries;
 pub use self::{
     args::Flags,
@@ -48,7 +47,6 @@ const FILE_MAX: u64 = 16 << 20;
 const WITH_URLS: [&str; 3] = ["push", "auth-http-address", "notification-http-endpoint"];
 
 /// All that a node is started with.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Resolved {
     pub settings: Settings,

@@ -26,7 +26,6 @@ pub trait Drive {
     fn flip(&self, name: &str, offset: usize, bit: u8) -> io::Result<()>;
 
     /// Have reads of the block at `offset` fail. Only a simulated disk can; another gets a flipped bit.
-    #[doc(hidden)]
     fn make_unreadable(&self, name: &str, offset: usize) -> io::Result<()> {
         self.flip(name, offset, 0)
     }

@@ -179,19 +179,16 @@ impl<'a> Examiner<'a> {
     }
 
     /// Note, before the faults begin, that a command is going to check the program's data.
-    #[doc(hidden)]
     pub fn note_check(self) {
         self.board.ledger.lock().outside.has_check = true;
     }
 
     /// Note, before the faults begin, that the program is to exit by itself.
-    #[doc(hidden)]
     pub fn note_wait(self) {
         self.board.ledger.lock().outside.ends_itself = true;
     }
 
     /// [Terminate](Program::terminate) the program, and record how it takes that.
-    #[doc(hidden)]
     pub async fn terminate(self, program: &Program) -> Option<ExitStatus> {
         self.stop(program, false).await
     }

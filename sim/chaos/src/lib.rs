@@ -63,7 +63,6 @@ use bruit_plans::{
     lost_ack, operations, outside, plan, report, story, traffic, trap, uses,
 };
 // The mark also covers the members that are public only for this crate. Releases have offered `DiskState` as `Standing`.
-#[doc(hidden)]
 pub use bruit_plans::{
     audit::{Copy, DiskState, DiskState as Standing, Disks},
     excuse::{Excuse, Tally},

@@ -347,7 +347,6 @@ impl Nemesis {
     }
 
     /// The bytes that some nodes have sent to others so far. `None` unless both names stand for nodes.
-    #[doc(hidden)]
     pub fn bytes_sent(&self, from: &str, to: &str) -> Option<u64> {
         let (plan, meter) = (&self.board.plan, self.board.meter.lock());
         let [senders, receivers] = [from, to].map(|name| plan.nodes_called(name));

@@ -61,7 +61,6 @@ impl Program {
     }
 
     /// Name the file in which it logs its work.
-    #[doc(hidden)]
     #[must_use]
     pub fn logging_to(self, path: &Path) -> Self {
         Self { log: Some(path.to_owned()), ..self }
@@ -69,7 +68,6 @@ impl Program {
 
     /// Its `log` without what it has written at one exit, and again at a later one. A program may write the whole log from
     /// its database whenever it exits.
-    #[doc(hidden)]
     pub fn without_rewritten(&self, log: &str) -> String {
         without_rewritten(log, &self.last_words.lock())
     }

@@ -51,7 +51,6 @@ struct Finished<'a> {
 impl Nemesis {
     /// Write the list for a check of the program's data, and have the report count on that check. Return the topics of which
     /// the list may lack messages.
-    #[doc(hidden)]
     pub fn prepare_check(&self, mut out: impl Write) -> io::Result<Vec<String>> {
         let mut ledger = self.board.ledger.lock();
         ledger.conduct.has_check = true;

@@ -24,7 +24,6 @@ impl Nemesis {
     ///
     /// # Errors
     /// No port is free.
-    #[doc(hidden)]
     pub async fn serve_viewers(&self) -> io::Result<SocketAddr> {
         let mut listener = self.board.env.net.listen((Ipv4Addr::LOCALHOST, 0).into()).await?;
         let (address, board) = (listener.local_addr()?, Arc::clone(&self.board));

@@ -121,53 +121,40 @@ pub enum Excuse {
 
     // Of requests.
     /// It was sent before any client was told that its route exists.
-    #[doc(hidden)]
     BeforeRoute,
     /// A node may not have heard yet that the channel's filter was relaxed.
-    #[doc(hidden)]
     ChangeUnheard,
     /// A request has made it due.
-    #[doc(hidden)]
     Promoted,
     /// The end of another pause may have ended this one.
-    #[doc(hidden)]
     Resumed,
 
     // Of networks.
     /// A line needs that time for what has just been published.
-    #[doc(hidden)]
     BusyLine,
 
     // Of disks that are lost at any moment.
     /// Its `OK` said that one disk had it, and the plan has destroyed that one.
-    #[doc(hidden)]
     LoneOk,
 
     // Of pushes.
     /// Under `order`, it waits for the retry of a push that has found its application down.
-    #[doc(hidden)]
     BehindBackoff,
 
     // Of consumers that come and go.
     /// The channel has been without a consumer in reach for as long as its policy `unused` allows.
-    #[doc(hidden)]
     Unused,
     /// The message was older than `unclaimed` allows when its topic got a channel.
-    #[doc(hidden)]
     Unclaimed,
     /// It was published while the topic may have had an ephemeral channel, and so was no backlog.
-    #[doc(hidden)]
     Broadcast,
     /// Faults have kept it from an ephemeral channel for over a minute.
-    #[doc(hidden)]
     LongCut,
     /// As many messages as an ephemeral channel keeps have followed it.
-    #[doc(hidden)]
     Overflow,
 
     // Of hosts that are replaced.
     /// A host has been stopped for good since, while no node that stays was in its reach.
-    #[doc(hidden)]
     Stranded,
 }
 
@@ -204,7 +191,6 @@ impl Tally {
     }
 
     /// Whether a check has looked at more cases than it has excused.
-    #[doc(hidden)]
     pub fn has_judged(&self, check: &str) -> bool {
         self.0.get(check).is_some_and(|counts| counts.judged > counts.excused.values().sum())
     }

@@ -4,8 +4,6 @@
 //! [`loss`] decides for each message whether it is lost, and [`audit`] whether the mesh kept its promises. [`judge`] turns
 //! all that into a [`report`], with a timeline ([`story`]) for notable messages, and [`render`] writes it out.
 
-#![doc(hidden)]
-
 mod aliases;
 pub mod attempts;
 pub mod audit;

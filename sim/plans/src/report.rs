@@ -47,7 +47,6 @@ pub struct Report {
     #[serde(skip)]
     pub(crate) still_behind_ms: u64,
     pub(crate) fullest_disk: Option<Disk>,
-    #[doc(hidden)]
     pub traffic: Option<Traffic>,
     /// By `topic/channel`.
     pub channels: BTreeMap<String, ChannelReport>,
@@ -162,7 +161,6 @@ impl Report {
     }
 
     /// Whether `caught_up_ms` is only a lower bound, because the run ended first.
-    #[doc(hidden)]
     pub const fn is_still_behind(&self) -> bool {
         self.still_behind_ms > 0 && self.still_behind_ms == self.caught_up_ms
     }

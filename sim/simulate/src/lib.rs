@@ -26,7 +26,6 @@ pub use self::{
 };
 
 /// What `bruit simulate` is made of. This may change with any release.
-#[doc(hidden)]
 pub mod command {
     pub use crate::{
         host::whereabouts,

@@ -45,7 +45,6 @@ pub fn simulate<F: Future<Output = ()> + 'static>(
 ///
 /// # Panics
 /// As [`simulate`].
-#[doc(hidden)]
 #[track_caller]
 pub fn simulate_adjusted<F: Future<Output = ()> + 'static>(
     plan: &Path,

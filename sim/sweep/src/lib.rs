@@ -147,7 +147,6 @@ fn exit_code(failed: usize) -> ExitCode {
 }
 
 /// How much of a long test to run: `long` if `ALL_TESTS` is set, as by `tests/run all`.
-#[doc(hidden)]
 pub fn short_or_long<T>(short: T, long: T) -> T {
     if env::var_os("ALL_TESTS").is_some() { long } else { short }
 }
@@ -158,7 +157,6 @@ pub fn sample<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> 
 }
 
 /// A binary of the running test's package. `.cargo/rustc-wrapper` cannot pass `CARGO_BIN_EXE_*` on if the name has a hyphen.
-#[doc(hidden)]
 pub fn own_binary(name: &str) -> Command {
     let test = env::current_exe().expect("the running test has a path");
     Command::new(

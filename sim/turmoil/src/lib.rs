@@ -22,7 +22,6 @@ pub use self::{
 };
 
 /// What `bruit-sim` builds its hosts from. This may change with any release.
-#[doc(hidden)]
 pub mod world {
     pub use crate::{
         ether::{Ether, Host, Weather},

@@ -117,7 +117,6 @@ impl Authorization {
     }
 
     /// The same `without` some topics. Refusals quote `why` it allows less than was written.
-    #[doc(hidden)]
     #[must_use]
     pub fn narrowed(self, without: Vec<&'static str>, why: &'static str) -> Self {
         Self { narrowed: Some(Box::new(Narrowed { without, why })), ..self }
@@ -175,14 +174,12 @@ impl Grant {
     }
 
     /// Why the grant allows less than was written, if it does.
-    #[doc(hidden)]
     #[must_use]
     pub fn why_narrowed(&self) -> Option<&'static str> {
         self.authorizations.iter().find_map(|it| Some(it.narrowed.as_ref()?.why))
     }
 
     /// Add that to a refusal.
-    #[doc(hidden)]
     #[must_use]
     pub fn explained(&self, refusal: String) -> String {
         match self.why_narrowed() {

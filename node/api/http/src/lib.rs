@@ -7,7 +7,6 @@
 //! [`serve`] and [`overflow`], bodies in [`body`], and long answers in [`expensive`].
 
 pub mod body;
-#[doc(hidden)]
 pub mod buffer_report;
 pub mod cookie;
 pub mod expensive;
@@ -17,16 +16,13 @@ pub mod gate;
 pub mod guard;
 mod header_text;
 pub mod listen;
-#[doc(hidden)]
 pub mod local;
 pub mod origin;
 mod overflow;
 pub mod own;
 pub mod page;
-#[doc(hidden)]
 pub mod publish_check;
 pub mod query;
-#[doc(hidden)]
 pub mod refusal;
 pub mod reply;
 pub mod rights;

@@ -12,7 +12,6 @@ pub struct TypedError {
     pub refusal: Refusal,
 }
 
-#[doc(hidden)]
 impl ApiError {
     pub fn typed(self, refusal: impl Into<Refusal>) -> TypedError {
         TypedError { error: self, refusal: refusal.into() }

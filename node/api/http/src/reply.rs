@@ -227,7 +227,6 @@ pub fn message(status: StatusCode, message: &str) -> Response {
 }
 
 /// Add what programs need to know of a refusal.
-#[doc(hidden)]
 pub fn with_refusal(mut response: Response, Refusal { code, index, limit }: Refusal) -> Response {
     let headers = response.headers_mut();
     headers.insert(CODE_HEADER, HeaderValue::from_static(code.name()));

@@ -5,13 +5,11 @@
 //! [`listener`] accepts it.
 
 mod connection;
-#[doc(hidden)]
 pub mod deadlines;
 mod listener;
 mod outbox;
 mod session;
 
-#[doc(hidden)]
 pub use self::session::{Identified, Session};
 pub use self::{
     connection::Parts,

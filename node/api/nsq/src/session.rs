@@ -55,7 +55,6 @@ const DEFLATE_LEVEL: u32 = 6;
 pub(super) const STRANGER_BODY_MAX: usize = 64 * 1024;
 
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Session {
     facts: Arc<ServerFacts>,
     /// Whether the client's address needs no token.
@@ -97,7 +96,6 @@ impl Granted {
 
 /// The outcome of an IDENTIFY.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Identified {
     pub(super) identify: Identify,
     /// Body of the response frame. The granted layers begin after that frame.

@@ -6,7 +6,6 @@
 //! **Invariants:** a success is a node's success, unless a `buffer` has synced the publish. No right is checked here, so a changed
 //! sidecar gains nothing.
 
-#[doc(hidden)]
 pub mod buffer;
 mod framing;
 mod http;
@@ -90,7 +89,6 @@ impl Sidecar {
     }
 
     /// The same, with publishes going into a `buffer`, which [`stop`](Self::stop) closes, and with policies for its pushes.
-    #[doc(hidden)]
     pub fn start_with(
         settings: &Settings,
         env: &Env,
@@ -180,7 +178,6 @@ impl Sidecar {
     }
 
     /// The same. If it `drains`, it also waits for a mesh that is out of reach or refuses messages.
-    #[doc(hidden)]
     pub async fn stop_with(self, patience: Duration, drains: bool) {
         let began = Instant::now();
         // Everything else goes on meanwhile: a running job may publish its result.

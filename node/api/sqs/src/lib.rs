@@ -14,7 +14,6 @@
 mod access;
 mod api;
 mod attributes;
-#[doc(hidden)]
 pub mod buffered;
 mod call;
 mod catalogue;

@@ -76,7 +76,6 @@ impl AlignedBuf {
     }
 
     /// The same for a buffer that lasts, and is seldom filled. Its pages take memory only once they are written.
-    #[doc(hidden)]
     #[must_use]
     pub fn on_demand(len: usize) -> Self {
         MmapMut::map_anon(len)

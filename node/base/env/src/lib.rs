@@ -17,7 +17,6 @@ mod quic;
 pub mod real;
 mod reload;
 mod rising;
-#[doc(hidden)]
 pub mod salvage;
 mod spawn;
 mod throttle;
@@ -39,7 +38,6 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-#[doc(hidden)]
 pub use bruit_macros::compiled_once;
 
 pub use self::buffer::{ALIGNMENT, AlignedBuf};
@@ -113,7 +111,6 @@ impl Env {
     ///
     /// On a quiet host, waking a thread costs more than most tasks do. So all of them run at multiples of their period since the
     /// node's start, and share their wake-ups. One that is out of step gets there by sleeping up to a quarter less, and never longer.
-    #[doc(hidden)]
     pub fn until_tick(&self, period: Duration) -> Duration {
         let age = self.background.origin().map(|origin| origin.elapsed().as_nanos());
         let late = age.and_then(|age| u64::try_from(age.checked_rem(period.as_nanos())?).ok());
@@ -121,7 +118,6 @@ impl Env {
     }
 
     /// Sleep for [that long](Self::until_tick).
-    #[doc(hidden)]
     pub fn tick(&self, period: Duration) -> Sleep {
         sleep(self.until_tick(period))
     }
@@ -345,7 +341,6 @@ pub trait Spawn: Debug + Send + Sync + 'static {
     }
 
     /// The time from which periodic tasks count their [ticks](Env::until_tick), if they share one.
-    #[doc(hidden)]
     fn origin(&self) -> Option<Instant> {
         None
     }

@@ -42,7 +42,6 @@ impl dyn Spawn {
     }
 
     /// Start a task. The returned receiver resolves when the task ends, with an error if it panicked.
-    #[doc(hidden)]
     pub fn watched(&self, task: impl Future<Output = ()> + Send + 'static) -> oneshot::Receiver<()> {
         let (done, ended) = oneshot::channel();
         self.spawn(Box::pin(async move {

@@ -66,20 +66,17 @@ impl Dialer {
     }
 
     /// Reach all hosts through this proxy, if there is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn through(self, proxy: Option<Proxy>) -> Self {
         Self { proxy, ..self }
     }
 
     /// After each request, read the TLS files again for the next connection. Unusable ones replace nothing.
-    #[doc(hidden)]
     #[must_use]
     pub fn reloading_at(self, reload: &Reload) -> Self {
         Self { reload: reload.clone(), reloads_followed: reload.asked().into(), ..self }
     }
 
-    #[doc(hidden)]
     pub const fn has_proxy(&self) -> bool {
         self.proxy.is_some()
     }

@@ -34,7 +34,6 @@ use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
 use tokio::time::timeout;
 
-#[doc(hidden)]
 pub use self::proxy::Proxy;
 pub use self::{
     dialer::{Dial, Dialer},

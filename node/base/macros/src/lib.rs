@@ -28,7 +28,6 @@ mod keyword {
 /// ```
 ///
 /// So the signature stays, nothing runs before the first poll, and arguments are dropped in the same order.
-#[doc(hidden)]
 #[proc_macro_attribute]
 pub fn compiled_once(option: TokenStream, function: TokenStream) -> TokenStream {
     let is_send = parse_macro_input!(option as Option<keyword::local>).is_none();

@@ -196,7 +196,6 @@ fn asks_nodes(command: &clap::Command) -> bool {
 }
 
 /// Run the command line `argv`, program name included. The binary was built from `commit`, made `seconds` after 1970.
-#[doc(hidden)]
 pub fn main(argv: Vec<OsString>, commit: Option<&'static str>, seconds: Option<&'static str>) -> ExitCode {
     version::built_from(commit, seconds);
     let argv = classic::without_entry_point(argv);

@@ -8,7 +8,6 @@ const fn sets_direction(c: char) -> bool {
 }
 
 /// Spell out direction controls, like `\u202e`. A JSON document keeps its meaning.
-#[doc(hidden)]
 pub fn escape_directions(text: &str) -> Cow<'_, str> {
     if !text.contains(sets_direction) {
         return text.into();

@@ -1,6 +1,5 @@
 //! The commands that are clients of nodes: [`tools`] and [`operate`]. They compile beside the node and the simulator.
 
-#![doc(hidden)]
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 #[macro_use]

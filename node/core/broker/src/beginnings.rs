@@ -13,25 +13,21 @@ pub trait Beginnings: Send + Sync {
     fn channels(&self, topic: &TopicName) -> Vec<ChannelName>;
 
     /// Further ones that a node pushes in every topic of such a name.
-    #[doc(hidden)]
     fn pushed(&self, _topic: &TopicName) -> Vec<ChannelName> {
         Vec::new()
     }
 
     /// Those of them that the mesh has paused, and `None` if it has paused the topic.
-    #[doc(hidden)]
     fn pauses(&self, _topic: &TopicName) -> Vec<Option<ChannelName>> {
         Vec::new()
     }
 
     /// Whether the mesh knows ephemeral ones too.
-    #[doc(hidden)]
     fn has_ephemeral_channels(&self, _topic: &TopicName) -> bool {
         false
     }
 
     /// Whether the dead letters of one of the mesh's channels move to the topic.
-    #[doc(hidden)]
     fn takes_dead_letters(&self, _topic: &TopicName, _policies: &Policies) -> bool {
         false
     }

@@ -25,7 +25,6 @@ impl Broker {
     }
 
     /// The absent owners whose copies such consumers should open links to, even if no durable channel has a backlog.
-    #[doc(hidden)]
     pub fn owners_with_broadcasts(&self) -> impl Iterator<Item = u64> {
         let is_recent =
             |topic: &Topic| topic.noted_end(AWAY_MS).is_none() && self.is_copy_of_broadcast(topic.key());

@@ -23,7 +23,6 @@ impl Cancelled {
     }
 }
 
-#[doc(hidden)]
 impl Broker {
     /// Note that messages of a topic or a copy are cancelled.
     pub fn note_cancelled(&self, key: &TopicKey, numbers: &RangeSet) {
@@ -56,7 +55,6 @@ impl Broker {
     }
 }
 
-#[doc(hidden)]
 impl Topic {
     /// The stored messages that were scheduled, and then cancelled.
     pub fn cancelled(&self) -> RangeSet {

@@ -122,7 +122,6 @@ impl Clock {
     }
 
     /// The node time.
-    #[doc(hidden)]
     pub fn node_ms(&self) -> NodeMs {
         NodeMs(millis(self.start.elapsed()))
     }
@@ -162,13 +161,11 @@ impl Clock {
     }
 
     /// Say what the mesh's time is now, in ms since the epoch, if it has one.
-    #[doc(hidden)]
     pub fn set_mesh_wall(&self, time_ms: Option<u64>) {
         self.mesh_start.store(time_ms.map_or(u64::MAX, |time| time.saturating_sub(self.now())), Relaxed);
     }
 
     /// The mesh's time: the wall clock, unless that is ahead of most others or behind them.
-    #[doc(hidden)]
     pub fn mesh_ms(&self) -> MeshMs {
         let wall = self.wall();
         match self.mesh_start.load(Relaxed).saturating_add(self.now()) {
@@ -200,7 +197,6 @@ impl Clock {
     }
 
     /// Whether any has since the start.
-    #[doc(hidden)]
     pub fn is_compared(&self) -> bool {
         self.is_compared.load(Relaxed)
     }
@@ -228,7 +224,6 @@ impl Clock {
     }
 
     /// The highest stamp that a message can have got here at a time of the mesh. Ask only once peers could tell their time.
-    #[doc(hidden)]
     pub fn highest_stamp_at(&self, time: MeshMs) -> WallMs {
         let (_, ahead, steps) = self.steps();
         let set_back = steps.iter().filter_map(|step| u64::try_from(step.ahead - ahead).ok()).max();
@@ -255,7 +250,6 @@ impl Clock {
     }
 
     /// Whether the wall clock has shown this time before it was set back. Such a stamp may be older than it seems.
-    #[doc(hidden)]
     pub fn was_shown_early(&self, time_ms: i64) -> bool {
         let (_, ahead, steps) = self.steps();
         steps.windows(2).filter(|pair| pair[0].ahead > ahead).any(|pair| {

@@ -45,7 +45,6 @@ impl Topic {
 
 impl Broker {
     /// What consumers of ephemeral queues have missed.
-    #[doc(hidden)]
     pub fn gaps(&self) -> &Gaps {
         &self.shared().gaps
     }

@@ -63,7 +63,6 @@ pub use bruit_delivery::{
     window::{NotYours, Slot, Window},
 };
 pub use bruit_journal::{admission::Refused, matches, numbering::Numbering, ranges::RangeSet};
-#[doc(hidden)]
 pub use bruit_policy::{
     ALL_DECLARABLE, ALL_KEYS, Deduplication, HomeRule, Implied, Kind as PolicyKind, Trait as PolicyTrait,
     UNCLAIMED, UNUSED, is_part_of, is_stricter, widened,
@@ -76,7 +75,6 @@ pub use bruit_policy::{
     standing::{Pauses, PolicyTrust, SlowStamps, Standing},
 };
 
-#[doc(hidden)]
 pub use self::clock::{MeshMs, NodeMs, WallMs};
 pub use self::{
     beginnings::Beginnings,
@@ -126,7 +124,5 @@ pub use self::{
     },
     turns::Turns,
 };
-#[doc(hidden)]
 pub use self::{channel::consumed::Consumed, gaps::Gaps, undo::Moment};
-#[doc(hidden)]
 pub use bruit_delivery::queue::unanswered::Suspects;

@@ -232,7 +232,6 @@ impl Broker {
     ///
     /// # Errors
     /// As [`topic_or_create`](Self::topic_or_create), or the topic is missing and its quota is full.
-    #[doc(hidden)]
     pub fn topic_for_publish(&self, name: &TopicName, charge: Charge) -> Result<Arc<Topic>, Refused> {
         if self.shared.quotas.may_refuse() && !name.is_ephemeral() && self.topic(name.as_str()).is_none() {
             let policies = self.policies();

@@ -313,7 +313,6 @@ impl Topic {
     }
 
     /// Take the list of the queues that [began paused](Self::begin_paused).
-    #[doc(hidden)]
     pub fn take_initial_pauses(&self) -> Vec<Option<ChannelName>> {
         std::mem::take(&mut self.core.lock().initial_pauses)
     }

@@ -9,7 +9,6 @@ const TURN: usize = 256 * 1024;
 
 /// Counts the work of one search.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Turns {
     passes: usize,
     bytes: usize,

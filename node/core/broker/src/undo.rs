@@ -27,7 +27,6 @@ pub struct Moment {
 
 impl Broker {
     /// The moment that was `age_ms` ago, however the wall clock has been set since.
-    #[doc(hidden)]
     pub fn moment_before(&self, age_ms: u64) -> Moment {
         let clock = self.clock();
         let wall_ms = clock.stamp_before(clock.age_beyond_doubt(age_ms));
@@ -40,7 +39,6 @@ impl Broker {
     }
 
     /// Say whether drops may have to be undone, even those after which this node has stayed in touch with most others.
-    #[doc(hidden)]
     pub fn doubt_drops(&self, is_in_doubt: bool) {
         self.shared().doubts_drops.store(is_in_doubt, Ordering::Relaxed);
     }
@@ -52,7 +50,6 @@ impl Broker {
     }
 }
 
-#[doc(hidden)]
 impl Topic {
     /// The channels in which a policy is laxer now than it was `before`.
     pub fn relaxed_channels(&self, policy: DropPolicy, before: &Policies) -> Vec<Arc<Channel>> {

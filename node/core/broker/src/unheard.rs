@@ -22,7 +22,6 @@ const LATEST: Keep = Keep { age: Some(Broker::FOR_STRANGERS_MS), bytes: Some(FOR
 
 impl Broker {
     /// For how long a node keeps finished messages for strangers.
-    #[doc(hidden)]
     pub const FOR_STRANGERS_MS: u64 = 15 * 60_000;
 
     /// Have copies retain what `keep` names while these nodes are out of reach.
@@ -44,7 +43,6 @@ impl Broker {
     }
 
     /// Have the copies of these owners, which retire or have just done so, retain what they have kept for strangers.
-    #[doc(hidden)]
     pub fn note_retirees(&self, owners: BTreeSet<u64>) {
         *self.shared().retirees.lock() = owners;
     }
@@ -81,7 +79,6 @@ impl Broker {
     }
 
     /// Whether they do so as history, or for a member that is out of reach.
-    #[doc(hidden)]
     pub fn copies_history(&self, key: &TopicKey) -> bool {
         self.policies().history(key.name().as_str()).is_some() || self.kept_for_parted(key).is_some()
     }

@@ -13,7 +13,6 @@ use std::{
     time::Duration,
 };
 
-#[doc(hidden)]
 pub use self::push_declaration::PushDeclaration;
 use bruit_access::{auth::AuthConfig, http_client::Url};
 pub use bruit_broker::{LatencyConfig, Limits, Policy, ReplicationConfig, WhenAlone};

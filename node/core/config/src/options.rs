@@ -18,7 +18,6 @@ pub struct Options {
     /// routes that are added at a node which has yet to join.
     pub keep_routed: bool,
     /// The policies of those entries of [`Config::push`](crate::Config::push) that have any.
-    #[doc(hidden)]
     pub push_declarations: Vec<crate::PushDeclaration>,
     /// Whether the node sends copies only to nodes of its own region, even if that leaves messages on one disk.
     pub copies_within_region: bool,
@@ -58,7 +57,6 @@ impl Default for Options {
 
 impl Options {
     /// Those of authorisation. Only a node that runs has a `data_path`.
-    #[doc(hidden)]
     #[must_use]
     pub fn auth(&self, data_path: Option<PathBuf>) -> AuthOptions {
         AuthOptions {

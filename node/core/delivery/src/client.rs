@@ -222,7 +222,6 @@ impl Client {
     }
 
     /// Whether the client is another node with a long round trip.
-    #[doc(hidden)]
     pub fn is_far(&self) -> bool {
         self.waiter.is_far()
     }

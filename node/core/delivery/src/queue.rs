@@ -56,7 +56,6 @@ pub mod storage;
 #[cfg(test)]
 mod tests;
 mod turns;
-#[doc(hidden)]
 pub mod unanswered;
 
 use std::{
@@ -168,9 +167,7 @@ pub struct Queue {
     pub expired_count: u64,
     pub dropped_count: u64,
     /// Those of `dropped_count` that had used up their attempts.
-    #[doc(hidden)]
     pub exhausted_count: u64,
-    #[doc(hidden)]
     pub filtered_count: u64,
     pub dead_count: u64,
     /// The fan-out mark minus the messages that have reached the channel.
@@ -384,7 +381,6 @@ impl Queue {
 
     /// The lowest number that a topic in memory keeps for this channel. If a link breaks, the channel is made anew, and needs the
     /// messages that were on their way.
-    #[doc(hidden)]
     pub fn lowest_needed(&self, tail: &Tail) -> u64 {
         let next = self.cursor.next;
         if !self.storage.in_memory || self.links.is_empty() {

@@ -230,7 +230,6 @@ impl Tail {
 
     /// Move the mark up to `end` in a topic on disk without channels, but not into a deferred record. Return how many messages it
     /// has passed. They stay, like finished ones.
-    #[doc(hidden)]
     pub fn advance_to(&mut self, end: u64) -> u64 {
         let unpassed = self.deferred.iter().filter(|record| record.span.end() > end);
         let end = unpassed.map(|record| record.span.first).fold(end, u64::min).clamp(self.mark, self.end);

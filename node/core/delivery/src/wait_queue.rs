@@ -231,7 +231,6 @@ impl<C: Consumer> WaitQueue<C> {
     }
 
     /// Rank a consumer behind all near ones, or among them again.
-    #[doc(hidden)]
     pub fn set_far(&mut self, consumer: &Arc<C>, is_far: bool) {
         let waiter = consumer.waiter();
         waiter.set_rank(waiter.given_rank() | if is_far { FAR } else { 0 });

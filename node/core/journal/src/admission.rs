@@ -50,7 +50,6 @@ impl Refused {
     }
 
     /// What programs are told.
-    #[doc(hidden)]
     pub fn refusal(&self) -> Refusal {
         match self {
             Self::Exiting | Self::Draining => Code::Leaving.into(),

@@ -72,13 +72,11 @@ impl EncodedTopics {
     }
 
     /// Say which topics are [in doubt](crate::doubts).
-    #[doc(hidden)]
     pub fn set_doubts(&mut self, keys: BTreeSet<String>) {
         self.doubts = keys;
     }
 
     /// Say which replays a channel has heard of.
-    #[doc(hidden)]
     pub fn set_replays(&mut self, topic: &str, channel: &str, known: KnownReplays) {
         if !known.is_empty() {
             self.replays.entry(topic.to_owned()).or_default().insert(channel.to_owned(), known);
@@ -118,7 +116,6 @@ pub struct SealedSegment {
 impl SealedSegment {
     /// Whether a start could not read the block in which its records end. `end` is then a byte more than the file has, where no
     /// record can end.
-    #[doc(hidden)]
     pub const fn has_unknown_end(&self) -> bool {
         !self.end.is_multiple_of(PAD as u64)
     }

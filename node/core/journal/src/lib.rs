@@ -12,10 +12,8 @@ pub mod beginnings;
 pub mod checkpoint;
 mod config;
 pub mod dense_map;
-#[doc(hidden)]
 pub mod doubts;
 pub(crate) mod index;
-#[doc(hidden)]
 pub mod known_replays;
 pub mod numbering;
 mod op;
@@ -33,7 +31,6 @@ mod tests;
 pub mod upkeep;
 pub mod writer;
 
-#[doc(hidden)]
 pub use self::open::{ChannelNotes, open_with_notes};
 pub use self::replicas::Replicas;
 pub use self::{

@@ -62,7 +62,6 @@ impl Numbering {
     /// The same for a directory that has left out numbers at `earlier` moves, and leaves out some more `now`. Its copies in other
     /// places leave out other amounts.
     #[must_use]
-    #[doc(hidden)]
     pub fn moved(self, earlier: u64, now: u64) -> Self {
         if self == Self::default() {
             return self;
@@ -72,7 +71,6 @@ impl Numbering {
 
     /// The same with a gap in any case, for a disk that has messages which it cannot read.
     #[must_use]
-    #[doc(hidden)]
     pub fn with_gap(self) -> Self {
         Self { margin: self.margin.max(LEFT_OUT), ..self }
     }
@@ -122,7 +120,6 @@ impl Numbering {
 /// The low 16 bits stay, because stored messages have them in their ids. So the numbers have to differ: the bits that set them
 /// apart rise, by more than any move leaves out.
 #[must_use]
-#[doc(hidden)]
 pub const fn forked_id(node: u64, random: u64) -> u64 {
     let offset = ((node >> 16) + FORK_MIN + random % FORK_SPREAD) % OFFSETS;
     let top = (random >> 16) / OFFSETS * OFFSETS;

@@ -147,7 +147,6 @@ impl Replicas {
     }
 
     /// The replays that the channels of a replica have heard of.
-    #[doc(hidden)]
     pub fn known_replays(&self, name: &TopicKey) -> ByChannel {
         self.get(name).map(|topic| topic.known_replays()).unwrap_or_default()
     }
@@ -169,7 +168,6 @@ impl Replicas {
     }
 
     /// The same with only the `wanted` channels, of perhaps thousands. If any channel follows the topic, one that does comes too.
-    #[doc(hidden)]
     pub fn state_for(&self, name: &TopicKey, wanted: &[&str]) -> Option<TopicState> {
         let topic = self.get(name)?;
         let follower = topic.channels.iter().find(|(_, channel)| channel.follows());
@@ -274,7 +272,6 @@ impl Replicas {
     }
 
     /// Add messages that were [forgotten](Self::forget_damaged), and have been written anew.
-    #[doc(hidden)]
     pub fn restore(&mut self, name: &TopicKey, run: Run) {
         if let Some(topic) = self.unpack(name.as_str()) {
             topic.runs.push(run);

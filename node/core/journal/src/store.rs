@@ -213,7 +213,6 @@ impl Store {
     }
 
     /// The topics whose state may lack what a damaged record said.
-    #[doc(hidden)]
     pub const fn doubts(&self) -> &Doubts {
         &self.doubts
     }

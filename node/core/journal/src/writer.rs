@@ -103,7 +103,6 @@ impl Writer {
     }
 
     /// Give up the buffer that a burst has left, unless it was needed since the last call.
-    #[doc(hidden)]
     pub fn shrink(&mut self) {
         if !std::mem::take(&mut self.has_had_burst)
             && let Some(active) = &mut self.active

@@ -145,7 +145,6 @@ impl Comparison {
 
     /// Like [`fits`](Self::fits), for what only shows messages. It also guesses what is meant by values of different kinds, as in
     /// `day > 2026` or `tags != vip`.
-    #[doc(hidden)]
     pub fn fits_loosely(&self, content: Content<'_>) -> bool {
         let outcome =
             self.read(content).and_then(|found| self.outcome(&found).or_else(|| self.guess(&found)));

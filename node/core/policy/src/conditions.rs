@@ -80,7 +80,6 @@ impl Conditions {
     }
 
     /// About how often [`fit`](Self::fit) goes through a message at worst.
-    #[doc(hidden)]
     pub fn passes(&self) -> usize {
         self.lists.iter().map(Only::passes).sum::<usize>() + self.comparisons.len()
     }

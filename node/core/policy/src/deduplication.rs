@@ -92,7 +92,6 @@ impl Deduplication {
 
 impl Policies {
     /// The topic's `dedupe`, whatever the number of its keys.
-    #[doc(hidden)]
     pub fn deduplication(&self, topic: &str) -> Option<Arc<Deduplication>> {
         self.decided(topic, None, |it| {
             if let Value::Dedupe(dedupe) = it { Some(Arc::clone(dedupe)) } else { None }

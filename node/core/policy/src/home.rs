@@ -111,20 +111,17 @@ impl Policies {
     }
 
     /// Whether a topic has `home=one`, or is a FIFO queue.
-    #[doc(hidden)]
     pub fn asks_for_home(&self, topic: &str) -> bool {
         can_have_home(topic) && (self.home_policy(topic) == Some(true) || self.is_fifo(topic))
     }
 
     /// Whether a topic asks for a home, or `order` or `dedupe` imply one.
-    #[doc(hidden)]
     pub fn needs_home(&self, topic: &str) -> bool {
         let has_use = || self.is_ordered(topic) || self.deduplication(topic).is_some();
         self.asks_for_home(topic) || (has_use() && self.may_imply_home(topic))
     }
 
     /// Whether `order` or `dedupe` would give a topic a home. Without copies, nobody could take over from that.
-    #[doc(hidden)]
     pub fn may_imply_home(&self, topic: &str) -> bool {
         let HomeRule { copies, uncopied, .. } = &*self.home_rule;
         let is_covered = || !uncopied.iter().any(|pattern| matches(pattern, topic));
@@ -137,20 +134,17 @@ impl Policies {
     }
 
     /// Whether any of these channels has an `order` that implies a home.
-    #[doc(hidden)]
     pub fn orders_any(&self, topic: &str, channels: &[ChannelName]) -> bool {
         let mut names = channels.iter().map(ChannelName::as_str);
         names.any(|channel| spans_terms(channel) && self.order(topic, channel).is_some())
     }
 
     /// What [`with_channels`](Self::with_channels) has found for a topic.
-    #[doc(hidden)]
     pub fn is_ordered(&self, topic: &str) -> bool {
         self.ordered.get(topic).is_some()
     }
 
     /// The same policies, for a mesh in which these topics have these channels.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_channels<'a>(mut self, topics: impl Iterator<Item = (&'a str, Vec<ChannelName>)>) -> Self {
         for (topic, channels) in topics {
@@ -163,13 +157,11 @@ impl Policies {
     }
 
     /// The same policies under another rule. Without one, no home is implied.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_home_rule(self, home_rule: Arc<HomeRule>) -> Self {
         Self { home_rule, ..self }
     }
 
-    #[doc(hidden)]
     pub fn home_rule(&self) -> Arc<HomeRule> {
         Arc::clone(&self.home_rule)
     }

@@ -159,7 +159,6 @@ pub(super) fn repeatable<'a>(key: &Key, content: Content<'a>) -> Option<Cow<'a, 
 }
 
 /// A buffer delivers hours of messages in one moment. So the window lies between two publishes, and not two arrivals.
-#[doc(hidden)]
 impl Dedupe {
     /// The header that says when a buffer took a message, in ms since 1970. One without it is published as it arrives.
     pub const TIME: &str = "bruit.time";

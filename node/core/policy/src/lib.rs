@@ -60,7 +60,6 @@ pub use self::{
     throttle::{Rate, Throttle},
     trial::Trial,
 };
-#[doc(hidden)]
 pub use self::{
     declared::ALL_DECLARABLE,
     deduplication::Deduplication,
@@ -71,7 +70,6 @@ pub use self::{
 };
 
 /// What a policy may decide, with what is to be written.
-#[doc(hidden)]
 pub const ALL_KEYS: [(&str, &str); KINDS.len()] = kinds::keys();
 /// The policies of 0.5.0. Their number is part of a released type.
 pub const KEYS: [(&str, &str); 20] = kinds::keys();

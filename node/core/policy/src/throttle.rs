@@ -33,14 +33,12 @@ impl Rate {
 
 impl Throttle {
     /// The rate's count and time, and the concurrency, with 0 for what is not set.
-    #[doc(hidden)]
     pub fn to_numbers(self) -> [u64; 3] {
         let rate = self.rate.unwrap_or(Rate { count: 0, per_ms: 0 });
         [rate.count, rate.per_ms, self.concurrency.unwrap_or(0)]
     }
 
     /// The reverse of [`Self::to_numbers`]. A limit that no policy could set counts as not set.
-    #[doc(hidden)]
     pub fn from_numbers([count, per_ms, concurrency]: [u64; 3]) -> Option<Self> {
         let is_count = |count: &u64| (1..=COUNT_MAX).contains(count);
         let rate = (is_count(&count) && (1..=PER_MAX).contains(&per_ms)).then_some(Rate { count, per_ms });

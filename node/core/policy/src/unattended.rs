@@ -11,7 +11,6 @@ use super::{
 pub const UNCLAIMED: &str = "unclaimed";
 pub const UNUSED: &str = "unused";
 
-#[doc(hidden)]
 impl Policies {
     /// After how long without a consumer a channel is deleted. Ephemeral queues have limits of their own.
     pub fn unused(&self, topic: &str, channel: &str) -> Option<Duration> {

@@ -83,14 +83,12 @@ impl MeshHandle {
     }
 
     /// Whether this node has just found its peers, and does not know yet if its clock is wrong.
-    #[doc(hidden)]
     pub fn is_clock_unchecked(&self) -> bool {
         standing::is_clock_unchecked(&self.core)
     }
 
     /// Wait a few seconds at most for that to end. A time that a client names has to: a home would get its message as due too
     /// early, and `expire` could drop that before its time.
-    #[doc(hidden)]
     pub async fn until_clock_checked(&self) {
         Box::pin(standing::until_clock_checked(&self.core)).await;
     }

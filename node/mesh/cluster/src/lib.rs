@@ -23,7 +23,6 @@ mod membership;
 pub mod policies;
 mod tasks;
 mod transport;
-#[doc(hidden)]
 pub mod unused;
 mod wiring;
 
@@ -52,7 +51,6 @@ pub use self::{
     },
     wiring::{MeshReady, Opening, Started, error::MeshError, start, start_after, start_at},
 };
-#[doc(hidden)]
 pub use self::{
     changes::{defaults, out_of_reach::Partition},
     transport::{pacing, patience},

@@ -10,7 +10,6 @@ use crate::{
     handle::MeshHandle,
 };
 
-#[doc(hidden)]
 pub use crate::changes::policies::{Setting, Unset, naming};
 pub use crate::changes::policies::{capability_for, of, uncovered, warn_of_patterns};
 

@@ -49,7 +49,6 @@ pub trait Hooks: Send + Sync {
 
 /// Whether the dead letters of some channel move to a topic. They wait there for a person, so a
 /// [wide limit](Policies::has_wide_limit) spares that topic until the channel has gone.
-#[doc(hidden)]
 pub fn takes_dead_letters(view: &View, policies: &Policies, topic: &str) -> bool {
     let is_source = |source: &str| {
         view.lasting_channels(source)

@@ -95,7 +95,6 @@ pub async fn start_after(
 ///
 /// # Errors
 /// The same.
-#[doc(hidden)]
 #[bruit_env::compiled_once]
 pub async fn start_at(
     opening: Opening<'_>,

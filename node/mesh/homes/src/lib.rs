@@ -54,7 +54,6 @@ use bruit_wire::{ChannelName, TopicName, peer::Purpose};
 
 use self::{forward::Lines, home_term::HomeTerms, node::Node};
 
-#[doc(hidden)]
 pub use self::outcome::PublishError;
 pub use self::{
     batch::{Batch, Mode},

@@ -66,14 +66,12 @@ impl Forwarded {
     }
 
     /// The same, with the fields of a refusal.
-    #[doc(hidden)]
     pub fn typed_channel() -> (oneshot::Sender<Result<Stored, PublishError>>, Self) {
         let (respond, response) = oneshot::channel();
         (respond, Self(Receiver::Typed(response)))
     }
 
     /// Wait for the answer, and keep the fields of a refusal.
-    #[doc(hidden)]
     pub fn typed(mut self) -> impl Future<Output = Result<Stored, PublishError>> {
         poll_fn(move |cx| self.poll_typed(cx))
     }

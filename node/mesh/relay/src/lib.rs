@@ -57,7 +57,6 @@ use self::{
     report::Totals,
 };
 
-#[doc(hidden)]
 pub use self::resume::bookmark::Bookmark;
 pub use self::{
     feed::Confirmation,

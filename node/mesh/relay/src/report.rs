@@ -135,7 +135,6 @@ impl Relays {
     }
 
     /// How many messages have gone to the consumers of each other node.
-    #[doc(hidden)]
     pub fn sent(&self) -> Vec<(NodeId, u64)> {
         self.totals.lock().iter().map(|(node, totals)| (*node, totals.sent)).collect()
     }

@@ -79,7 +79,6 @@ impl Relays {
     ///
     /// # Errors
     /// The client has not become a consumer.
-    #[doc(hidden)]
     pub fn resume(
         self: &Arc<Self>,
         client: &Arc<Client>,
@@ -152,7 +151,6 @@ impl Subscription {
     }
 
     /// What an `#ephemeral` channel has finished so far, in all logs. Any node can [resume](Relays::resume) from there.
-    #[doc(hidden)]
     pub fn bookmark(&self) -> Option<Bookmark> {
         let history = self.feed.as_ref()?.history.as_ref()?;
         let own = (self.relays.mesh.node_id(), &self.channel.consumed());
@@ -160,7 +158,6 @@ impl Subscription {
     }
 
     /// How many messages an `#ephemeral` channel is known to have missed so far.
-    #[doc(hidden)]
     pub fn missed(&self) -> u64 {
         let history = self.feed.as_ref().and_then(|feed| feed.history.as_ref());
         self.channel.missed().saturating_add(history.map_or(0, |history| history.lock().missed))
@@ -278,7 +275,6 @@ impl Subscription {
     }
 
     /// Whether the client has a message whose attempt before this one has ended without an answer.
-    #[doc(hidden)]
     pub fn follows_unanswered(&self, id: MessageId, attempts: u16) -> bool {
         let delivery = Delivery { sequence: id.sequence(), attempts };
         if self.is_own(id) {
@@ -324,7 +320,6 @@ impl Subscription {
     }
 
     /// The round trip to the farthest node that serves the topic. Zero if all are near.
-    #[doc(hidden)]
     pub fn greatest_distance(&self) -> Duration {
         let mesh = &self.relays.mesh;
         let origins = self.relays.owners(&mesh.view(), self.topic.name());

@@ -95,7 +95,6 @@ pub async fn flush(broker: &Broker) {
 
 impl Replication {
     /// See [`flush`].
-    #[doc(hidden)]
     pub async fn flush(&self) {
         flush(&self.broker).await;
     }
@@ -103,7 +102,6 @@ impl Replication {
 
 /// [`flush`], and wait for late replicas too while their bytes advance. They cannot catch up once the node has left, and would
 /// take over without its last messages and leases.
-#[doc(hidden)]
 pub async fn flush_before_leaving(broker: &Broker) {
     flush(broker).await;
     let outbox = &broker.commits().outbox;

@@ -20,7 +20,6 @@ mod handover;
 mod handshake;
 mod older;
 mod owed;
-#[doc(hidden)]
 pub mod placement;
 mod probes;
 mod receive;
@@ -136,7 +135,6 @@ impl Replication {
     ///
     /// # Errors
     /// The data directory cannot be read.
-    #[doc(hidden)]
     #[bruit_env::compiled_once]
     pub async fn start_with(
         config: &Config,

@@ -33,7 +33,6 @@ pub struct AwaitedReplica {
 }
 
 impl Replication {
-    #[doc(hidden)]
     pub fn placement(&self) -> PlacementReport {
         let (view, control) = (self.mesh.view(), &self.state.lock().control);
         let name = |node: NodeId| view.member(node).map(NodeName::of);

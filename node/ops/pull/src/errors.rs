@@ -74,7 +74,6 @@ impl ErrorLog {
     }
 
     /// Record why a message of this node becomes a dead letter without a delivery.
-    #[doc(hidden)]
     pub fn record_rejection(&self, queue: &Queue, sequence: u64, error: &str) {
         self.write_later(&self.failure(queue, MessageId::new(self.broker.tag(), sequence), error));
     }
@@ -89,7 +88,6 @@ impl ErrorLog {
     }
 
     /// Record why a message was given back without using an attempt. It cannot die of that, so this must explain no dead letter.
-    #[doc(hidden)]
     pub fn record_unseen(&self, queue: &Queue, receipt: &Receipt, error: &str) {
         self.remember(queue, self.failure(queue, receipt.owners_id(), error));
     }

@@ -32,7 +32,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::consumer::PullConsumer;
-#[doc(hidden)]
 pub use self::{
     overlap::HeadStart,
     resume::{InvalidProgress, Progress, Resumed},
@@ -214,7 +213,6 @@ impl Pulls {
     ///
     /// # Errors
     /// This node cannot consume the channel now.
-    #[doc(hidden)]
     pub fn renew(self: &Arc<Self>, queue: &Queue) -> Result<(), PullError> {
         self.with_consumer((queue.clone(), Via::Pull), None, PullConsumer::renewed).map(drop)
     }
@@ -294,7 +292,6 @@ impl Pulls {
     }
 
     /// Whether the last attempt at a message that was just pulled has ended without an answer.
-    #[doc(hidden)]
     pub fn follows_unanswered(&self, queue: &Queue, receipt: &Receipt) -> bool {
         receipt.attempts > 1
             && self.consumer(queue, Via::Pull).is_some_and(|it| it.follows_unanswered(receipt))

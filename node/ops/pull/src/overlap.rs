@@ -14,7 +14,6 @@ const HELD_MAX: Duration = Duration::from_millis(1_500);
 
 /// Credit that has gone ahead of a pull. Dropping it gives the messages back unseen.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct HeadStart(Option<Room>);
 
 impl HeadStart {
@@ -29,7 +28,6 @@ impl HeadStart {
 
 impl Pulls {
     /// Finish messages for a worker that will then pull so many `messages`.
-    #[doc(hidden)]
     pub async fn finish_before_pull(
         &self,
         queue: &Queue,

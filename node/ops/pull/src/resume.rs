@@ -15,7 +15,6 @@ const CONSUMERS_MAX: usize = 16;
 
 /// What workers know as a bookmark. As text it is `new`, or `CONSUMER-MISSED.CONSUMER-MISSED.~BOOKMARK`.
 #[derive(Clone, Default)]
-#[doc(hidden)]
 pub struct Progress {
     bookmark: Option<Bookmark>,
     /// The latest comes first.
@@ -31,11 +30,9 @@ struct Gaps {
 
 #[derive(Debug, thiserror::Error)]
 #[error("the bookmark is damaged: send it as /pull gave it, or `new` to begin here")]
-#[doc(hidden)]
 pub struct InvalidProgress;
 
 /// A subscription that stands, for the length of one pull.
-#[doc(hidden)]
 pub struct Resumed {
     consumer: Arc<PullConsumer>,
     progress: Progress,
@@ -46,7 +43,6 @@ impl Pulls {
     ///
     /// # Errors
     /// This node cannot consume the channel now.
-    #[doc(hidden)]
     pub fn resume(self: &Arc<Self>, queue: &Queue, progress: Progress) -> Result<Resumed, PullError> {
         debug_assert!(queue.channel.is_ephemeral(), "others have to be established first");
         let key = (queue.clone(), Via::Pull);
@@ -55,7 +51,6 @@ impl Pulls {
     }
 
     /// Have a channel's consumer leave now, unless it has requests or leases. Return whether none is left.
-    #[doc(hidden)]
     pub fn unsubscribe(&self, queue: &Queue) -> bool {
         self.consumer(queue, Via::Pull).is_none_or(|consumer| consumer.leave_if_idle())
     }

@@ -49,7 +49,6 @@ pub use self::{
     source::{Pulled, Source, Terms, Wanted},
     verdict::Status,
 };
-#[doc(hidden)]
 pub use self::{
     source::{Declare, LastDeletion, SourceError},
     subscription::Declarations,
@@ -117,7 +116,6 @@ impl Pushes {
     }
 
     /// The same, for entries that may have policies.
-    #[doc(hidden)]
     pub fn start_with(
         config: &Config,
         declarations: Option<Declarations>,
@@ -152,7 +150,6 @@ impl Pushes {
     }
 
     /// The same, for entries that may have policies.
-    #[doc(hidden)]
     pub fn from_source_with(
         setup: Setup<'_>,
         declarations: Option<Declarations>,
@@ -230,7 +227,6 @@ impl Pushes {
     }
 
     /// Whether a channel is pushed, however its application is.
-    #[doc(hidden)]
     pub fn has(&self, topic: &TopicName, channel: &ChannelName) -> bool {
         let queue = Queue { topic: topic.clone(), channel: channel.clone() };
         self.pushers.lock().as_ref().is_some_and(|pushers| pushers.contains_key(&queue))
@@ -266,7 +262,6 @@ impl Pushes {
     }
 
     /// Each entry, and whether the mesh refuses the pull or the declaration of any of its channels.
-    #[doc(hidden)]
     pub fn refusals(&self) -> Vec<(&PushTarget, bool)> {
         let mut refused = self.pushers();
         refused.retain(|pusher| pusher.subscription.is_refused());

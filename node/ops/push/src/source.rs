@@ -19,7 +19,6 @@ pub trait Source: Send + Sync + 'static {
     fn pull<'a>(&'a self, queue: &'a Queue, wanted: Wanted) -> BoxFut<'a, Result<Pulled, String>>;
 
     /// The same, with a typed error. If the channel was deleted after `known`, this neither takes anything nor creates it.
-    #[doc(hidden)]
     fn take<'a>(
         &'a self,
         queue: &'a Queue,
@@ -39,7 +38,6 @@ pub trait Source: Send + Sync + 'static {
     ) -> BoxFut<'a, Vec<Receipt>>;
 
     /// Keep a channel from counting as unused while its pusher takes no messages, for as long as this is polled.
-    #[doc(hidden)]
     fn attend<'a>(&'a self, _queue: &'a Queue) -> BoxFut<'a, Infallible> {
         Box::pin(pending())
     }

@@ -123,7 +123,6 @@ pub struct Report {
 
 /// All that the answer to a change says.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Changed {
     #[serde(flatten)]
     pub report: Report,
@@ -159,7 +158,6 @@ impl Queues {
     }
 
     /// Make a [change](Self::change), and also say whether messages may stay.
-    #[doc(hidden)]
     pub async fn run_change(&self, name: &Name, action: Action, asker: &Asker) -> Result<Changed, Error> {
         let changed = apply_everywhere(self, name, action, asker).await?;
         if let Some(author) = &asker.author {

@@ -27,7 +27,6 @@ pub struct Declared {
 
 /// All that the answer to a declaration says.
 #[derive(Debug, Default, Serialize)]
-#[doc(hidden)]
 pub struct Declaration {
     #[serde(flatten)]
     pub declared: Declared,
@@ -62,7 +61,6 @@ impl Queues {
     }
 
     /// [Declare](Self::declare) a queue. A default goes back to a stricter earlier value only if that `is_forced`.
-    #[doc(hidden)]
     #[bruit_env::compiled_once]
     pub async fn run_declaration(
         &self,
@@ -146,7 +144,6 @@ impl Queues {
     }
 
     /// The defaults of a topic or channel that no operator's policy overrides.
-    #[doc(hidden)]
     pub fn defaults_in_force(&self, name: &Name) -> BTreeMap<String, String> {
         let (policies, topic) = (self.node.broker.policies(), name.topic.as_str());
         let about = policies.about(topic, name.channel.as_ref().map(|it| it.as_str()));

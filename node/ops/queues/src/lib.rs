@@ -35,7 +35,6 @@ mod sums;
 mod survey;
 mod unused;
 
-#[doc(hidden)]
 pub use bruit_homes::PublishError;
 pub use bruit_watch::watch::callers::Caller;
 
@@ -68,13 +67,11 @@ pub use self::{
     survey::{Absent, Survey},
 };
 
-#[doc(hidden)]
 pub use self::policies::{
     preview::{Losses, Viewer},
     route_effects::{bypassed_quota, refusing_behind, topics_behind},
     sifting::Lost,
 };
-#[doc(hidden)]
 pub use self::{
     declare::Declaration,
     router::{PublishCheck, SizeLimit},

@@ -25,7 +25,6 @@ use crate::{
 
 /// How far a change of policies has got. It applies in any case.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Applied {
     /// Whether any policy has another value.
     pub has_changed: bool,
@@ -45,7 +44,6 @@ impl Queues {
     ///
     /// # Errors
     /// One is invalid, there is no room, or an operator unsets one that is not set. Nothing has changed then.
-    #[doc(hidden)]
     pub async fn change_policies(
         &self,
         typed: &[Setting],

@@ -93,7 +93,6 @@ impl<'a> Publisher<'a> {
     }
 
     /// The same, with the fields of a refusal.
-    #[doc(hidden)]
     pub fn store<'m, M: Iterator<Item = Message<'m>> + Clone>(
         self,
         topic: &TopicName,

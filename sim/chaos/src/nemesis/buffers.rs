@@ -111,7 +111,6 @@ impl Nemesis {
     ///
     /// # Errors
     /// Those of `make`.
-    #[doc(hidden)]
     pub fn add_buffers(
         &mut self,
         mut make: impl FnMut(&str) -> Result<(Box<dyn Host>, PathBuf)>,

@@ -34,7 +34,6 @@ impl SimDisk {
 
     /// Have reads of the block at `offset` of a file fail until it is written again, or end that. Return false if there is no
     /// such file.
-    #[doc(hidden)]
     pub fn set_bad_block(&self, path: &Path, offset: usize, is_bad: bool) -> bool {
         let mut state = self.state.lock();
         let Some(inode) = state.names.find(path).and_then(|id| state.inodes.get_mut(&id)) else {

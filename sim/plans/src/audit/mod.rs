@@ -171,7 +171,6 @@ checks! {
 
 impl Tally {
     /// The names of all checks that count their cases.
-    #[doc(hidden)]
     pub fn all_checks() -> impl Iterator<Item = &'static str> {
         Check::ALL.iter().map(|check| check.key()).chain([crate::loss::CHECK])
     }
@@ -222,7 +221,6 @@ impl crate::scene::Scene {
 
 impl Report {
     /// Add the findings of the audit: the `violations` on the disks, and those that follow from the ledger.
-    #[doc(hidden)]
     pub fn judge_audit(&mut self, plan: &Plan, ledger: &Ledger, mut violations: Violations) {
         let Some(schedule) = Schedule::new(plan, ledger, BTreeSet::new()) else { return };
         conduct::judge(&schedule, &mut violations);

@@ -125,7 +125,6 @@ impl Report {
     }
 
     /// What a run that passes says nothing about.
-    #[doc(hidden)]
     pub fn unchecked(&self) -> Option<String> {
         let harms = self.unchecked.join(", ");
         (!harms.is_empty())

@@ -77,7 +77,6 @@ pub struct Plan {
     /// Whether that audit also reads the disks and asks `bruit doctor`, every few seconds.
     pub is_inspected: bool,
     /// Whether that audit has the check `recovery`. It is off unless asked for, since it fails plans that passed with 0.6.0.
-    #[doc(hidden)]
     pub judges_recovery: bool,
     /// The topics that exist from the start.
     pub(crate) topics: Vec<String>,

@@ -86,7 +86,6 @@ impl Plan {
     }
 
     /// The bytes a second on one direction of a line, if all messages of the plan's producers pass it.
-    #[doc(hidden)]
     pub fn line_load(&self) -> u64 {
         let each = self.producers.iter().map(|it| it.per_second * self.line_bytes_of(it) as f64);
         (each.sum::<f64>() as u64).saturating_add(GOSSIP)

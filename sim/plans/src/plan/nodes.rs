@@ -69,7 +69,6 @@ impl Plan {
     }
 
     /// Whether a node runs only once a fault has added it.
-    #[doc(hidden)]
     pub fn adds(&self, node: usize) -> bool {
         self.may_hit(node, Kind::Add)
     }
@@ -102,14 +101,12 @@ impl Plan {
     }
 
     /// The same plan, which begins only once its copies are where they stay. Until then, they are on the nodes that started first.
-    #[doc(hidden)]
     #[must_use]
     pub fn warmed_up(self) -> Self {
         Self { may_warm_up: true, ..self }
     }
 
     /// For how long its nodes run before it begins. That changes every figure of a seed, so only early faults among zones ask for it.
-    #[doc(hidden)]
     pub fn warm_up(&self) -> Duration {
         let has_choice = |node| (1..self.first_candidates(node)).contains(&self.first_replicas(node));
         let has_zones = self.nodes.len() > 3 && self.nodes.iter().any(|(_, zone)| *zone != self.nodes[0].1);

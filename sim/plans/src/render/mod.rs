@@ -113,7 +113,6 @@ impl Report {
     }
 
     /// What the run has tested of the user's program, and what not.
-    #[doc(hidden)]
     pub fn coverage(&self) -> Vec<String> {
         let mut by_reason = BTreeMap::<&str, Vec<&str>>::new();
         for (property, reason) in &self.not_tested {
@@ -126,7 +125,6 @@ impl Report {
     }
 
     /// What has happened to one message that the program got wrong.
-    #[doc(hidden)]
     pub fn example(&self) -> Option<&str> {
         self.example.as_deref()
     }
@@ -145,7 +143,6 @@ impl Report {
     }
 
     /// The bytes between zones and regions, also those of the other plan.
-    #[doc(hidden)]
     pub fn traffic(&self) -> Vec<String> {
         let sentence = |report: &Self| report.traffic.as_ref()?.sentence();
         let other = self.compared.as_deref().and_then(|it| Some(format!("{}: {}", it.plan, sentence(it)?)));

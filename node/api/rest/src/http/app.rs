@@ -116,7 +116,6 @@ impl App {
 
     /// Answer a request on the thread that suits it. Publishers and workers stay on that of their connection. All else may read
     /// or change what the background follows, and relies on taking turns with it.
-    #[doc(hidden)]
     pub fn answer_client(self: Arc<Self>, request: Request) -> BoxFut<'static, Response> {
         let moves_messages = self.table.route(request.method(), request.uri().path()).is_none_or(|route| {
             route.method == Method::POST && matches!(route.right, Right::Publish | Right::Consume)

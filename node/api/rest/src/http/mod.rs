@@ -56,7 +56,6 @@ pub use bruit_http::{
     reply,
     serve::{Prelude, Service, TakeShortcut, has_tls, scheme, serve_with},
 };
-#[doc(hidden)]
 pub use bruit_queues::Changed;
 pub use bruit_queues::{
     Affected, Report,

@@ -24,7 +24,6 @@ use std::{sync::Arc, time::SystemTime};
 
 use tokio::runtime::Handle;
 
-#[doc(hidden)]
 pub use self::net::KEEP_ALIVE;
 pub use self::{
     cgroup::memory_limit,

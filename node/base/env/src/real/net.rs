@@ -22,7 +22,6 @@ use super::{
 const BACKLOG: u32 = 1024;
 /// Idle time before the first TCP keep-alive probe, and between probes, as in nsqd. Nothing else detects a vanished
 /// client that has turned heartbeats off, or a server that has forgotten one connection and responds on new ones.
-#[doc(hidden)]
 pub const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 pub(super) struct RealNet(pub(super) Option<Budget>);

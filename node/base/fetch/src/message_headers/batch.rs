@@ -54,7 +54,6 @@ pub fn parse(json: &[u8]) -> Result<Vec<Entry>, String> {
 }
 
 /// The index of the message for which [`parse`] has failed, unless the batch is malformed as a whole.
-#[doc(hidden)]
 pub fn first_invalid(json: &[u8]) -> Option<usize> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]

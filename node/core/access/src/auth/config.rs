@@ -25,7 +25,6 @@ pub struct AuthConfig {
 }
 
 /// What [`AuthConfig`] would have gained, if it could grow.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct AuthOptions {
     /// The `iss` of the JWTs that the node verifies itself. All have the same keys.

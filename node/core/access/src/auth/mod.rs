@@ -34,7 +34,6 @@ use bruit_wire::auth::Grant;
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
-#[doc(hidden)]
 pub use self::{
     config::AuthOptions,
     jwt::{KeyLocation, Unverifiable},
@@ -163,7 +162,6 @@ impl Auth {
     }
 
     /// The same with `options`.
-    #[doc(hidden)]
     #[bruit_env::compiled_once]
     pub async fn open_with(
         config: &AuthConfig,
@@ -239,7 +237,6 @@ impl Auth {
     }
 
     /// Begin to fetch the issuer's keys, and judge the times in JWTs by this clock, in ms since 1970.
-    #[doc(hidden)]
     pub fn follow_issuer(&self, clock: impl Fn() -> u64 + Send + Sync + 'static, exit: &Exiting) {
         if let Some(issuer) = &self.issuer {
             issuer.start(Box::new(clock), exit);
@@ -255,7 +252,6 @@ impl Auth {
     ///
     /// # Errors
     /// Who has to be asked.
-    #[doc(hidden)]
     pub fn look_up(&self, secret: &[u8]) -> Result<Decision, Source> {
         if secret.len() > SECRET_MAX {
             return Ok(if self.issuer.is_some() {
@@ -283,7 +279,6 @@ impl Auth {
     }
 
     /// Why `secret` was [`Undecided`].
-    #[doc(hidden)]
     pub fn why_undecided(&self, secret: &[u8]) -> &'static str {
         match self.look_up(secret) {
             Err(Source::Issuer) => KEY_UNDECIDED,
@@ -292,46 +287,39 @@ impl Auth {
     }
 
     /// Whether an NSQ subscription ends once a server no longer allows it.
-    #[doc(hidden)]
     pub fn rechecks_subscriptions(&self) -> bool {
         self.servers.as_ref().is_some_and(|servers| servers.rechecks)
     }
 
     /// Each source that is configured, and for how long it has been failing, if it is.
-    #[doc(hidden)]
     pub fn outages(&self) -> impl Iterator<Item = (Source, Option<Duration>)> {
         let server = self.servers.iter().map(|servers| (Source::Server, servers.outage.length()));
         server.chain(self.issuer.iter().map(|issuer| (Source::Issuer, issuer.outage())))
     }
 
     /// Each source that is configured, and whether it responds and is of use.
-    #[doc(hidden)]
     pub fn sources_up(&self) -> impl Iterator<Item = (Source, bool)> {
         let is_useless = |source| source == Source::Issuer && self.unverifiable().is_some();
         self.outages().map(move |(source, outage)| (source, outage.is_none() && !is_useless(source)))
     }
 
     /// Why no token of the issuer can be valid here, if that is so.
-    #[doc(hidden)]
     pub fn unverifiable(&self) -> Option<Unverifiable> {
         self.issuer.as_ref()?.unverifiable()
     }
 
     /// The patterns and keys that do not count as they are written.
-    #[doc(hidden)]
     pub fn warnings(&self) -> Vec<String> {
         let patterns = self.tokens.iter().flat_map(|tokens| tokens.warnings());
         patterns.chain(self.issuer.iter().flat_map(|issuer| issuer.skipped_keys())).collect()
     }
 
     /// Whether the issuer's keys are in a file that has become unusable.
-    #[doc(hidden)]
     pub fn is_key_file_rejected(&self) -> bool {
         self.issuer.as_ref().is_some_and(|issuer| issuer.is_file_rejected())
     }
 
     /// Whether the file of tokens has `secret`, and servers would be asked once it has not. This counts as no decision.
-    #[doc(hidden)]
     pub fn file_precedes_servers(&self, secret: &[u8]) -> bool {
         self.servers.is_some()
             && self.tokens.as_ref().is_some_and(|tokens| tokens.look_up(secret).0.is_some())
@@ -437,7 +425,6 @@ impl Decision {
     }
 
     /// What is wrong with the secret, if it is an invalid JWT.
-    #[doc(hidden)]
     pub fn refusal(&self) -> Option<String> {
         match &self.holds {
             Holds::Refused(why) => Some(why.to_string()),

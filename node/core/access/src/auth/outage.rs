@@ -6,7 +6,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Something outside the node that its decisions depend on.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     Server,

@@ -29,7 +29,6 @@ impl Channel {
     }
 
     /// Whether a policy may hold a message back, or refuse one, until others are finished.
-    #[doc(hidden)]
     pub fn waits_for_finishes(&self) -> bool {
         let state = self.state.lock();
         state.allowance.is_some() || state.queue.is_selective() || state.queue.bounds.max_depth.is_some()
@@ -63,7 +62,6 @@ impl Channel {
     }
 
     /// Whether the attempt before this one has ended without an answer.
-    #[doc(hidden)]
     pub fn follows_unanswered(&self, delivery: Delivery) -> bool {
         self.state.lock().queue.follows_unanswered(delivery)
     }

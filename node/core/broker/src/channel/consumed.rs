@@ -23,7 +23,6 @@ impl Consumed {
 
 impl Channel {
     /// How far it has got. Nothing is known while it holds very many messages.
-    #[doc(hidden)]
     pub fn consumed(&self) -> Consumed {
         if self.held_entries() > HELD_MAX {
             return Consumed::default();
@@ -34,7 +33,6 @@ impl Channel {
     }
 
     /// How many messages of this log its consumers are known to have missed.
-    #[doc(hidden)]
     pub fn missed(&self) -> u64 {
         let mut state = self.state.lock();
         // Any reader may find damage, and cursors then pass over it without a word.

@@ -103,7 +103,6 @@ impl Channel {
     }
 
     /// How many messages each policy has dropped since the start.
-    #[doc(hidden)]
     pub fn drop_counts(&self) -> [(&'static str, u64); 4] {
         let queue = &self.state.lock().queue;
         [

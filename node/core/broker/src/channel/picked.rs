@@ -36,7 +36,6 @@ enum Schedules {
 /// Which delayed messages a promotion takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum Delays {
     All,
     Retries,
@@ -364,7 +363,6 @@ impl Channel {
     }
 
     /// The same with the cause and the time of each death, where those are known.
-    #[doc(hidden)]
     pub fn dead_letters_with_causes(&self) -> Vec<(std::ops::Range<u64>, Option<Death>)> {
         let holding = self.holding();
         let ranges = holding.ranges(None, u64::MAX);
@@ -375,7 +373,6 @@ impl Channel {
     }
 
     /// Why and when one dead letter of this channel has died.
-    #[doc(hidden)]
     pub fn death(&self, sequence: u64) -> Option<Death> {
         QueuedAt::decode(self.state.lock().queue.since().at(sequence)?).death()
     }

@@ -6,13 +6,11 @@ use super::Channel;
 
 impl Channel {
     /// Whether it goes with its last consumer, and only the links of other nodes have asked for it.
-    #[doc(hidden)]
     pub fn is_only_relayed(&self) -> bool {
         self.name.is_ephemeral() && !self.has_own_use.load(Relaxed)
     }
 
     /// Note that a user has created it on this node, or has subscribed here.
-    #[doc(hidden)]
     pub fn note_own_use(&self) {
         if self.name.is_ephemeral() && !self.topic.is_replica() && !self.has_own_use.swap(true, Relaxed) {
             self.shared.changes.note(self.topic.name(), Some(&self.name));

@@ -39,7 +39,6 @@ impl Channel {
     }
 
     /// The part of its `finish_count` that another node has finished in a failover, and counted there.
-    #[doc(hidden)]
     pub fn finished_elsewhere(&self) -> u64 {
         self.state.lock().finished_elsewhere
     }

@@ -28,7 +28,6 @@ impl Channel {
     }
 
     /// Say whether a client stands for a far node. All others are preferred to those, whatever their labels.
-    #[doc(hidden)]
     pub fn set_far(&self, client: &Arc<Client>, is_far: bool) {
         if client.is_far() != is_far {
             let mut state = self.state.lock();

@@ -392,7 +392,6 @@ impl Commits {
     }
 
     /// Whether publishers wait for replicas to confirm this batch, or an earlier one.
-    #[doc(hidden)]
     pub fn awaits_replicas(&self, batch: u64) -> bool {
         self.outbox.copied() < batch
     }
@@ -403,7 +402,6 @@ impl Commits {
     }
 
     /// How long a commit with a sync takes, if there has been one. A single slow one does not show.
-    #[doc(hidden)]
     pub fn sync_time(&self) -> Option<Duration> {
         self.sync_times.lock().iter().flatten().min().copied()
     }

@@ -303,7 +303,6 @@ impl Outbox {
     }
 
     /// Note that bytes are arriving at the end of a stream, and that the replica has stored all before them.
-    #[doc(hidden)]
     pub fn note_receiving(&self, stream: u64) {
         let OutboxState { now, streams, is_resting, .. } = &mut *self.state.lock();
         streams.entry(stream).and_modify(|stream| stream.pace.received = Some(*now));
@@ -313,7 +312,6 @@ impl Outbox {
     }
 
     /// Say how much longer `publishers` wait because their replicas are far away, and how much longer each stream may take.
-    #[doc(hidden)]
     pub fn allow_for_distance(&self, publishers: u64, streams: &[(u64, u64)]) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.allowance, publishers) < publishers {
@@ -342,7 +340,6 @@ impl Outbox {
     }
 
     /// Return whether nothing depends on the time. If so, the next tick can wait until it is [wanted](Self::tick_wanted).
-    #[doc(hidden)]
     pub fn rest(&self) -> bool {
         let mut state = self.state.lock();
         let is_idle = state.is_idle();
@@ -351,7 +348,6 @@ impl Outbox {
     }
 
     /// Wait until a rest has to end.
-    #[doc(hidden)]
     pub async fn tick_wanted(&self) {
         self.wants_tick.notified().await;
     }
@@ -389,13 +385,11 @@ impl Outbox {
     }
 
     /// Whether a stream's replica owes a batch that is overdue, as of the last tick.
-    #[doc(hidden)]
     pub fn is_late(&self, stream: u64) -> bool {
         self.state.lock().streams.get(&stream).is_some_and(StreamQueue::is_late)
     }
 
     /// How many messages a stream's replica has yet to confirm. `None` if the stream has left some out.
-    #[doc(hidden)]
     pub fn unconfirmed_messages(&self, stream: u64) -> Option<u64> {
         let state = self.state.lock();
         let stream = state.streams.get(&stream).filter(|stream| !stream.is_lost)?;
@@ -403,7 +397,6 @@ impl Outbox {
     }
 
     /// Whether bytes have got through a stream just now.
-    #[doc(hidden)]
     pub fn is_advancing(&self, stream: u64) -> bool {
         let state = self.state.lock();
         state.streams.get(&stream).is_some_and(|stream| stream.pace.is_advancing(state.now))
@@ -422,14 +415,12 @@ impl Outbox {
     }
 
     /// Whether a late replica still lacks batch `number`, but its bytes advance.
-    #[doc(hidden)]
     pub fn is_on_its_way(&self, number: u64) -> bool {
         let state = self.state.lock();
         state.streams.values().any(|it| it.is_late() && !it.has(number) && it.pace.is_advancing(state.now))
     }
 
     /// Whether a replica has just said that bytes are still arriving. Whatever else this node sends may wait behind them.
-    #[doc(hidden)]
     pub fn is_line_busy(&self) -> bool {
         let state = self.state.lock();
         state.streams.values().any(|stream| stream.pace.is_receiving(state.now))

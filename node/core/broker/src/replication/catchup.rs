@@ -56,13 +56,11 @@ impl CatchUp {
     }
 
     /// The numbers that are still to be read.
-    #[doc(hidden)]
     pub const fn wanted(&self) -> &RangeSet {
         &self.wanted
     }
 
     /// Leave out the messages that are no longer `needed`.
-    #[doc(hidden)]
     pub fn narrow(&mut self, needed: &RangeSet) {
         self.wanted = self.wanted.intersection(needed);
         self.read_ahead.retain(|messages| needed.count_within(messages.span.first, messages.span.end()) > 0);

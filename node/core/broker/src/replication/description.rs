@@ -109,7 +109,6 @@ impl Description {
     }
 
     /// Whether any of its channels has heard of a replay.
-    #[doc(hidden)]
     pub fn names_replays(&self) -> bool {
         self.channels.values().any(|channel| !channel.replays.is_empty())
     }
@@ -120,7 +119,6 @@ impl Description {
     }
 
     /// Note the messages that users have deleted with an earlier topic of this name.
-    #[doc(hidden)]
     pub fn note_deleted(&mut self, deleted: RangeSet) {
         self.deleted_here = deleted;
     }

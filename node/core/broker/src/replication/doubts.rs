@@ -13,14 +13,12 @@ use crate::{channel::Channel, registry::Broker, topic::Topic};
 
 impl Broker {
     /// Whether this is one of the node's own topics, and may lack what a damaged record said.
-    #[doc(hidden)]
     pub fn is_in_doubt(&self, key: &TopicKey) -> bool {
         !key.is_replica() && self.shared().store.doubts().contains(key)
     }
 
     /// Note that every node that may have copies has been [merged](Self::merge) since the start. `has_replicas` is false if
     /// there is none, so that nothing has been repaired.
-    #[doc(hidden)]
     pub fn end_doubts(&self, has_replicas: bool) {
         self.shared().store.doubts().clear_own();
         let is_only_here =
@@ -30,7 +28,6 @@ impl Broker {
     }
 
     /// Note that another node serves an owner, and has compared its messages with the copies here.
-    #[doc(hidden)]
     pub fn note_server_heard(&self, owner: u64) {
         self.quarantine.lock().unread.unrepaired_copies.retain(|key| key.owner() != Some(owner));
     }

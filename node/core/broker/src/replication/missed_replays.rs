@@ -62,7 +62,6 @@ impl Broker {
     }
 
     /// The owners to whose copies these [news](Self::replica_news) bring a replay. Their served topics have to be made anew.
-    #[doc(hidden)]
     pub fn owners_with_new_replays(news: &Chunk) -> impl Iterator<Item = u64> {
         news.walk().filter_map(|record| match record {
             Record::Redelivered { topic, redeliveries, .. }

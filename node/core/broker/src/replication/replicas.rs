@@ -171,7 +171,6 @@ impl Broker {
     }
 
     /// The numbers that a replica neither has nor knows to be finished; `None` if there is no such replica.
-    #[doc(hidden)]
     pub fn replica_lacking(&self, key: &TopicKey) -> Option<RangeSet> {
         let replicas = self.replicas.lock();
         replicas

@@ -88,7 +88,6 @@ impl Broker {
 
     /// Stop looking for the messages that every channel has finished at a replica. It lists them until it reclaims them, but
     /// sends them back only as history.
-    #[doc(hidden)]
     pub fn close_finished_gaps(&self, topic: &Topic, theirs: &Description) {
         self.close_gaps_except(topic, theirs, &theirs.backlog());
     }

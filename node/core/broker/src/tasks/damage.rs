@@ -197,7 +197,6 @@ impl Stored for Returning {
 impl Broker {
     /// How many unfinished messages lie in bad blocks, and have yet to come back from there or from another node.
     /// A segment that the start could not read whole counts for one, while it may have the only copy of any.
-    #[doc(hidden)]
     pub fn unreadable_messages(&self) -> u64 {
         let known: u64 = self.still_quarantined().iter().map(|entry| self.unfinished_of(entry).count()).sum();
         let unread = &self.quarantine.lock().unread;
@@ -208,13 +207,11 @@ impl Broker {
     }
 
     /// Note whether damage has been found, perhaps before this start, and not dismissed. Even a lone node then scrubs.
-    #[doc(hidden)]
     pub fn note_open_damage(&self, is_open: bool) {
         self.quarantine.lock().has_open_damage = is_open;
     }
 
     /// Stop waiting for bad blocks to become readable. Other nodes can still send the messages.
-    #[doc(hidden)]
     pub fn give_up_unreadable(&self) {
         *self.quarantine.lock() = Quarantine::default();
     }

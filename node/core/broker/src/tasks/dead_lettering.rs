@@ -124,7 +124,6 @@ impl Broker {
     ///
     /// # Errors
     /// The journal cannot be written.
-    #[doc(hidden)]
     pub async fn reject(
         &self,
         (from, dead): (&Arc<Channel>, &Arc<Channel>),
@@ -137,7 +136,6 @@ impl Broker {
     }
 
     /// Wait until the messages that have failed for the last time are dead letters, or could not be moved.
-    #[doc(hidden)]
     pub async fn dead_letters_moved(&self) {
         let topics = self.topics().chain(self.failover_topics());
         let channels = Vec::from_iter(topics.flat_map(|topic| topic.channels()));

@@ -38,7 +38,6 @@ impl CommitTimes {
 impl Topic {
     /// Where the messages begin that are younger than `age`. A publish and a subscription can follow each other within a
     /// millisecond, so this is more exact than [`first_within`](Self::first_within).
-    #[doc(hidden)]
     pub async fn first_younger_than(&self, age: Duration) -> u64 {
         let clock = &self.shared.clock;
         if self.key.is_replica() {

@@ -40,7 +40,6 @@ impl Core {
 
 impl Topic {
     /// How many messages the policy `unclaimed` has taken from the backlog since the node started.
-    #[doc(hidden)]
     pub fn unclaimed_count(&self) -> u64 {
         self.core.lock().backlog.expired
     }

@@ -244,13 +244,11 @@ impl Topic {
     }
 
     /// Note how far a served copy reaches now.
-    #[doc(hidden)]
     pub fn note_end(&self) {
         self.with_tail(|tail| tail.progress.note(tail.end(), self.shared.clock.now()));
     }
 
     /// How far it is known to have reached `age_ms` ago. That needs no timestamps, which another node's clock has made.
-    #[doc(hidden)]
     pub fn noted_end(&self, age_ms: u64) -> Option<u64> {
         self.with_tail(|tail| tail.progress.end_before(age_ms, self.shared.clock.now()))
     }

@@ -47,7 +47,6 @@ impl Topic {
     ///
     /// # Errors
     /// The disk cannot be read.
-    #[doc(hidden)]
     pub async fn search_back_or(
         &self,
         wanted: &Selector,

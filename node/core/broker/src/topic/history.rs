@@ -124,7 +124,6 @@ impl Topic {
     ///
     /// # Errors
     /// The disk cannot be read.
-    #[doc(hidden)]
     pub async fn cancel_numbers(&self, wanted: &Selector, dry: bool) -> io::Result<(Picked, RangeSet)> {
         let (ranges, next_ms) = self.select(wanted).await?;
         let (scheduled, unreached) = self.scheduled_among(&ranges);
@@ -162,7 +161,6 @@ impl Topic {
     ///
     /// # Errors
     /// The disk cannot be read.
-    #[doc(hidden)]
     pub async fn promote_only(
         &self,
         delays: Delays,
@@ -238,7 +236,6 @@ impl Topic {
     }
 
     /// The time before which a replay misses messages for that reason, in milliseconds since 1970.
-    #[doc(hidden)]
     pub async fn cut_before_ms(&self) -> Option<u64> {
         let (_, next) = self.cut_by_quota().iter().last()?;
         Some(self.published_ms(next).await.unwrap_or_else(|| self.shared().clock.wall()))
@@ -291,7 +288,6 @@ impl Topic {
     ///
     /// # Errors
     /// The disk cannot be read.
-    #[doc(hidden)]
     #[bruit_env::compiled_once]
     pub async fn read_waiting(&self, channel: &Channel, most: (usize, usize)) -> io::Result<Vec<Seen>> {
         let (waiting, all) = (Some(MessageState::Waiting), Selector::default());

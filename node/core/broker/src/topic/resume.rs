@@ -51,7 +51,6 @@ impl Topic {
     ///
     /// # Errors
     /// The topic is being deleted, or has reached its limit of channels.
-    #[doc(hidden)]
     pub fn resume_channel(
         self: &Arc<Self>,
         name: &ChannelName,
@@ -77,7 +76,6 @@ impl Topic {
     }
 
     /// The same for a channel that exists. It has had everything since its beginning.
-    #[doc(hidden)]
     pub fn extend_resumed(&self, channel: &Arc<Channel>, first: u64, consumed: &Consumed) {
         self.give_owed(channel, &self.owed(first, channel.began(), consumed));
     }
@@ -108,7 +106,6 @@ impl Topic {
     }
 
     /// Whether it has any message that a channel could still get.
-    #[doc(hidden)]
     pub fn has_messages_from(&self, first: u64) -> bool {
         self.with_tail(|tail| match self.is_journalled() {
             true => tail.run_from(first).is_some(),
@@ -142,7 +139,6 @@ impl Topic {
     }
 
     /// Say that a link to an ephemeral channel has ended, and that its consumer may be back.
-    #[doc(hidden)]
     pub fn await_link(&self, channel: &ChannelName) {
         if self.is_journalled() {
             return;

@@ -268,7 +268,6 @@ impl Topic {
     ///
     /// # Errors
     /// As [`stager`](Self::stager).
-    #[doc(hidden)]
     pub fn stager_charged(self: &Arc<Self>, timestamp: i64, charge: Charge) -> Result<Stager<'_>, Refused> {
         self.check_quotas(charge)?;
         self.stager_for(timestamp, Admit::Client)

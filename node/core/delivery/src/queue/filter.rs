@@ -117,7 +117,6 @@ impl Rules {
 
 impl Queue {
     /// Whether a policy picks the next message.
-    #[doc(hidden)]
     pub const fn is_selective(&self) -> bool {
         self.rules.is_some() || self.sorter.is_some()
     }
@@ -160,7 +159,6 @@ impl Queue {
     }
 
     /// Its filter, if it has one and that is not this one.
-    #[doc(hidden)]
     pub fn other_filter(&self, only: Option<&Only>) -> Option<Arc<Only>> {
         self.filter().map(|own| Arc::clone(&own.only)).filter(|own| Some(&**own) != only)
     }

@@ -21,7 +21,6 @@ impl Queue {
     }
 
     /// Those of the [delayed](Self::delayed) messages that wait because a delivery has failed.
-    #[doc(hidden)]
     pub fn retries_among(&self, delayed: &RangeSet) -> RangeSet {
         let retries =
             self.deferred.iter().filter(|(key, it)| it.attempts > 0 && delayed.contains(key.sequence));

@@ -207,7 +207,6 @@ impl Queue {
 
     /// Cease to count the messages that the journal has lost, as a delivery does when it comes to them. They are not finished,
     /// and may come back.
-    #[doc(hidden)]
     pub fn pass_lost(&mut self, tail: &Tail) {
         self.redeliveries.finish(&tail.lost);
         self.requeued.take(&tail.lost);

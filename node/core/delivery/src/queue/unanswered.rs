@@ -44,7 +44,6 @@ impl Suspects {
     }
 }
 
-#[doc(hidden)]
 impl Queue {
     /// Whether the attempt before this one has ended without an answer.
     pub fn follows_unanswered(&self, delivery: Delivery) -> bool {

@@ -52,19 +52,16 @@ impl Store {
     }
 
     /// The segments in which a bad block has been found, even if it can be read by now.
-    #[doc(hidden)]
     pub fn segments_with_bad_blocks(&self) -> BTreeSet<u64> {
         self.bad_blocks.lock().keys().copied().collect()
     }
 
     /// Whether a run lies in one of [those](Self::segments_with_bad_blocks). What it lacks may then still be on the disk.
-    #[doc(hidden)]
     pub fn has_had_bad_block(&self, run: &Run) -> bool {
         self.bad_blocks.lock().contains_key(&run.segment)
     }
 
     /// Try each bad block once more, and read those that work like any other from now on.
-    #[doc(hidden)]
     pub async fn retry_bad_blocks(&self) {
         let all = self.bad_blocks.lock().clone();
         for (segment, offsets) in all {

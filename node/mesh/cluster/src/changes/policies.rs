@@ -26,7 +26,6 @@ const FAR_NEWS: Duration = Duration::from_secs(3);
 
 /// A policy to set, or to unset if it has no value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Setting {
     pub pattern: String,
     pub key: String,
@@ -57,7 +56,6 @@ impl Setting {
 
 /// What the catalogue keeps of a policy that is unset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Unset {
     Remembered,
     /// Nothing after a week, so that queues that come and go use up no room.
@@ -211,7 +209,6 @@ pub fn of(view: &View, configured: &[Policy]) -> impl Iterator<Item = Policy> {
 }
 
 /// Those of them whose pattern names this very topic.
-#[doc(hidden)]
 pub fn naming(view: &View, configured: &[Policy], topic: &str) -> Vec<Policy> {
     let own = uncovered(view, configured).filter(|own| named_topic(&own.pattern) == Some(topic));
     view.policies_naming(topic).map(followed).chain(own.cloned()).collect()

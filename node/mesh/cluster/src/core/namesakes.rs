@@ -16,7 +16,6 @@ const UNREPORTED_MAX: usize = 64;
 /// Another process with the id that this node has, or had.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct Namesake {
     pub node: NodeId,
     pub host: String,

@@ -30,10 +30,8 @@ pub struct MeshReport {
     /// Open trunks, dialled or accepted.
     pub tcp_connections: u64,
     /// QUIC handshakes that this node has begun.
-    #[doc(hidden)]
     pub dials: u64,
     /// How late this node, or most of its peers, have lately been.
-    #[doc(hidden)]
     pub slowness_ms: u64,
     /// Whether it keeps finished messages for the channels and routes of a node that is out of reach.
     pub(crate) awaits_absent: bool,

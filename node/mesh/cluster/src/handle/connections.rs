@@ -61,62 +61,52 @@ impl MeshHandle {
     }
 
     /// The round trip to a far node. It is zero for a near one, and until it was measured.
-    #[doc(hidden)]
     pub fn distance(&self, node: NodeId) -> Duration {
         self.core.distance(node)
     }
 
     /// What that adds to a timeout at this moment. A wait takes a [`Delay`] instead, which ends with the slowness.
-    #[doc(hidden)]
     pub fn extra_time(&self) -> Duration {
         self.core.pacing.extra_time()
     }
 
     /// # Errors
     /// [`io::ErrorKind::TimedOut`], if `work` takes longer than `limit` and the extra time.
-    #[doc(hidden)]
     pub async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> io::Result<T> {
         self.core.pacing.within(limit, work).await
     }
 
     /// Wait until an attempt at a peer may begin.
-    #[doc(hidden)]
     pub async fn turn(&self, work: Work, peer: &Peer) -> Turn {
         self.core.pacing.turn(work, peer).await
     }
 
     /// The delay before a retry: about `backoff`, with jitter, and longer in an overload.
-    #[doc(hidden)]
     pub fn retry_delay(&self, backoff: Duration) -> Delay {
         self.core.pacing.retry_delay(backoff)
     }
 
     /// When to ask again whether a delay is over. `None` if it is.
-    #[doc(hidden)]
     pub fn recheck_at(&self, delay: Delay) -> Option<Instant> {
         self.core.pacing.recheck_at(delay)
     }
 
     /// Sleep until a delay is over.
-    #[doc(hidden)]
     pub async fn wait(&self, delay: Delay) {
         self.core.pacing.wait(delay).await;
     }
 
     /// Begin to wait for a node.
-    #[doc(hidden)]
     pub fn patience(&self, node: NodeId, when_near: Duration) -> Patience {
         self.core.patience(node, when_near)
     }
 
     /// Begin to wait for something that may take any live member.
-    #[doc(hidden)]
     pub fn patience_with_all(&self, when_near: Duration) -> Patience {
         Patience::new(&self.core.distances, None, when_near)
     }
 
     /// For how long this node has not reached a member, although that is alive.
-    #[doc(hidden)]
     pub fn unreachable_for(&self, node: NodeId) -> Option<Duration> {
         let view = self.view();
         self.core.pool.as_ref()?.unanswered.lock().unreachable_for(view.member(node)?)

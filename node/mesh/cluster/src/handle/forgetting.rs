@@ -9,33 +9,28 @@ use crate::changes::barrier::commands;
 
 impl MeshHandle {
     /// Announce how long the others are to wait for this node once it is gone.
-    #[doc(hidden)]
     pub fn set_forget_after(&self, time: Duration) {
         self.core.with_mesh(|mesh, now| mesh.set_forget_after(now, time));
     }
 
     /// The members that have been away for that long, unless this node is on the smaller side of a partition.
-    #[doc(hidden)]
     pub fn overdue(&self) -> Vec<NodeId> {
         let now = self.core.now();
         self.core.state.lock().mesh.overdue(now)
     }
 
     /// Whether the mesh has written a node off by itself, and no user has.
-    #[doc(hidden)]
     pub fn was_unlisted(&self, node: NodeId) -> bool {
         self.core.state.lock().mesh.was_unlisted(node)
     }
 
     /// For how long this node has known so many others that it forgets some before their time.
-    #[doc(hidden)]
     pub fn full_for(&self) -> Option<Duration> {
         let now = self.core.now();
         self.core.state.lock().mesh.full_for(now)
     }
 
     /// Say that all copies of these absent owners are finished, as far as that is news. Nobody waits for it.
-    #[doc(hidden)]
     pub fn announce_copies_finished(&self, mut owners: Vec<Peer>) {
         owners.retain(|owner| !self.are_copies_finished(owner));
         if !owners.is_empty() {
@@ -44,13 +39,11 @@ impl MeshHandle {
     }
 
     /// Say that this node stops without unfinished messages.
-    #[doc(hidden)]
     pub fn note_left_nothing(&self) {
         self.core.with_mesh(|mesh, now| mesh.note_left_nothing(now));
     }
 
     /// Whether this life of a node has said that.
-    #[doc(hidden)]
     pub fn has_left_nothing(&self, peer: &Peer) -> bool {
         self.core.state.lock().mesh.has_left_nothing(peer)
     }

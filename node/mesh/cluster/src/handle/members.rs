@@ -58,7 +58,6 @@ impl MeshHandle {
     }
 
     /// Say whether this node has been told to stop.
-    #[doc(hidden)]
     pub fn announce_stopping(&self, is_stopping: bool) {
         self.core.with_mesh(|mesh, now| mesh.announce_stopping(now, is_stopping));
     }
@@ -111,7 +110,6 @@ impl MeshHandle {
 
     /// The members from before this node's start that it will soon show as away, unless it hears of them. Each comes with how
     /// long it has been away. Call this before taking a view, so that none falls between the two.
-    #[doc(hidden)]
     pub fn unheard_of(&self) -> Vec<(Peer, Duration)> {
         if self.core.pool.is_none() || self.membership.has_left() {
             return Vec::new();
@@ -137,7 +135,6 @@ impl MeshHandle {
     /// The nodes that keep copies, and may be running out of reach: they are down, or unheard of since this node's start.
     ///
     /// Those that a majority has outlived are left out, unless nodes without copies may have been part of that majority.
-    #[doc(hidden)]
     pub fn missing_keepers(&self) -> BTreeSet<NodeId> {
         let mut unheard_of = BTreeSet::from_iter(self.unheard_of().into_iter().map(|(peer, _)| peer.id));
         for known in self.membership.to_recall.lock().iter().filter(|it| it.state == MemberState::Left) {
@@ -164,19 +161,16 @@ impl MeshHandle {
     }
 
     /// The same for a node that may only be cut off. Messages are still kept for the channels and routes that it creates.
-    #[doc(hidden)]
     pub fn unlist(&self, node: NodeId, host: &str) {
         self.core.with_mesh(|mesh, now| mesh.unlist(now, node, host));
     }
 
     /// The nodes for which they are.
-    #[doc(hidden)]
     pub fn unlisted(&self) -> Vec<Unlisted> {
         self.core.unlisted()
     }
 
     /// Have every node stop keeping messages for one of those.
-    #[doc(hidden)]
     pub fn give_up(&self, node: NodeId) {
         self.core.with_mesh(|mesh, now| mesh.give_up(now, node));
     }
@@ -204,7 +198,6 @@ impl MeshHandle {
     }
 
     /// How the log names a node: `web-1 (0011223344556677)`. That includes former members. If the host is unknown, it is the id alone.
-    #[doc(hidden)]
     pub fn label(&self, node: NodeId) -> String {
         self.core.hosts.label(node)
     }
@@ -242,7 +235,6 @@ impl MeshHandle {
 
     /// Wait until another process has proved a better claim to this node's id. The node has then left the mesh, and has to start
     /// again under another id.
-    #[doc(hidden)]
     pub async fn displaced(&self) -> Namesake {
         loop {
             if let Some(winner) = self.displaced_by() {
@@ -253,49 +245,41 @@ impl MeshHandle {
     }
 
     /// The same without waiting.
-    #[doc(hidden)]
     pub fn displaced_by(&self) -> Option<Namesake> {
         self.core.state.lock().clones.winner.clone()
     }
 
     /// Have it reported that this node has left its former id to `winner`.
-    #[doc(hidden)]
     pub fn note_displacement(&self, winner: Namesake) {
         self.core.state.lock().clones.report(winner);
     }
 
     /// Take what is to be reported: copies of this node that have refused to start, and whoever has its former id.
-    #[doc(hidden)]
     pub fn take_namesakes(&self) -> Vec<Namesake> {
         std::mem::take(&mut self.core.state.lock().clones.unreported)
     }
 
     /// The partition that this node may be in. A member that has crashed looks the same, until a user forgets it.
-    #[doc(hidden)]
     pub fn partition(&self) -> Option<Partition> {
         *self.changes.partition.lock()
     }
 
     /// Why this node stays out of a mesh that it reaches. The first sentence lacks its subject.
-    #[doc(hidden)]
     pub fn refusal_to_join(&self) -> Option<String> {
         self.core.refusal_to_join()
     }
 
     /// A host that has lately sent packets with another secret or cluster name. Anybody can send those.
-    #[doc(hidden)]
     pub fn foreign_sender(&self) -> Option<IpAddr> {
         self.core.state.lock().dropped.foreign_sender()
     }
 
     /// For how long others have not reached the address that this node announces, and what to do. The first sentence lacks its subject.
-    #[doc(hidden)]
     pub fn wrong_address(&self) -> Option<(Duration, String)> {
         obstacle::wrong_address(&self.core)
     }
 
     /// For how long a probation has kept this node apart, its own or a seed's, and what to do. The first sentence lacks its subject.
-    #[doc(hidden)]
     pub fn probation(&self) -> Option<(Duration, String)> {
         crate::membership::moved::report(&self.core)
     }
@@ -308,14 +292,12 @@ impl MeshHandle {
 
     /// Resolve when the node has to start again with another address than the `current` one. If a placeholder turns out to
     /// be right, let gossip begin instead.
-    #[doc(hidden)]
     pub async fn better_address(self, current: Choice) -> Choice {
         let next = address::better_address(&self.membership, current).await;
         Choice { first_request: self.changes.agenda.lock().requests.first_recent(Instant::now()), ..next }
     }
 
     /// Why this node is alone, if that is known.
-    #[doc(hidden)]
     pub fn obstacle(&self) -> Option<Obstacle> {
         obstacle::current(&self.membership)
     }

@@ -31,7 +31,6 @@ impl MeshHandle {
     }
 
     /// Learn what the live nodes know of a name and its defaults. Return whether every member knows the same.
-    #[doc(hidden)]
     pub async fn consult(&self, name: &Name) -> bool {
         commands::consult(&self.changes, name).await
     }
@@ -46,7 +45,6 @@ impl MeshHandle {
     }
 
     /// [Remove](Self::remove), and also say whether messages may stay.
-    #[doc(hidden)]
     pub async fn run_removal(
         &self,
         name: &Name,
@@ -85,7 +83,6 @@ impl MeshHandle {
     }
 
     /// A test of whether a user has paused a name on all nodes. The broker can keep it without keeping the mesh alive.
-    #[doc(hidden)]
     pub fn pause_test(&self) -> Box<dyn Fn(&Name) -> bool + Send + Sync> {
         let core = Arc::downgrade(&self.core);
         Box::new(move |name| core.upgrade().is_some_and(|core| core.state.lock().mesh.is_paused(name)))

@@ -24,7 +24,6 @@ impl MeshHandle {
 
     /// Have the other nodes save the changes that they have heard of. They take seconds for that unless asked, and meanwhile only
     /// the node that took a change has it on disk.
-    #[doc(hidden)]
     pub async fn have_others_save(&self) {
         commands::have_others_save(&self.changes).await;
     }
@@ -42,7 +41,6 @@ impl MeshHandle {
 
     /// Note that all copies of these owners are finished, and wait until the live nodes have heard of that.
     /// Otherwise an absent owner whose last replica has retired would seem to have lost it.
-    #[doc(hidden)]
     #[bruit_env::compiled_once]
     pub async fn note_copies_finished(&self, owners: Vec<Peer>) {
         if !owners.is_empty()
@@ -53,13 +51,11 @@ impl MeshHandle {
     }
 
     /// Whether that was noted of this life of an owner.
-    #[doc(hidden)]
     pub fn are_copies_finished(&self, owner: &Peer) -> bool {
         self.core.state.lock().mesh.are_copies_finished(owner)
     }
 
     /// Remember that messages of a `log` were cancelled. As with an ack, nobody waits for the disk or the replicas.
-    #[doc(hidden)]
     pub fn note_cancelled(&self, log: &Topic, numbers: &RangeSet) {
         if !numbers.is_empty() {
             let cancelled = Cancelled::new(&self.core, log.key(), numbers);
@@ -86,7 +82,6 @@ impl MeshHandle {
 
     /// Note which of the messages that are handed over for unheard-of channels came before a channel that this node has, and wait
     /// until the live nodes have heard of that.
-    #[doc(hidden)]
     #[bruit_env::compiled_once]
     pub async fn note_skipped(&self) {
         skipped::note(&self.changes).await;

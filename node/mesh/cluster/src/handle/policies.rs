@@ -48,7 +48,6 @@ impl MeshHandle {
     }
 
     /// Have policies, each given by its pattern and key, outlive a deletion of their queue that this node has not heard of.
-    #[doc(hidden)]
     pub async fn renew_policies(&self, policies: &[(&str, &str)]) {
         let edits = policies.iter().map(|name| (*name, PolicyEdit::Renew)).collect();
         self.core.with_mesh(|mesh, now| mesh.edit_policies(now, &edits, ""));
@@ -56,7 +55,6 @@ impl MeshHandle {
     }
 
     /// Write settings into the catalogue, unchecked and under one stamp. They apply in any case; return whether they are on disk here too.
-    #[doc(hidden)]
     pub async fn store_policies(&self, settings: &[Setting], by: &str, unset: Unset) -> bool {
         if settings.is_empty() {
             return true;
@@ -66,13 +64,11 @@ impl MeshHandle {
     }
 
     /// Write the defaults of one queue into the catalogue, as one change.
-    #[doc(hidden)]
     pub async fn store_defaults(&self, settings: &[Setting], by: &str, how: Declaring) -> Stored {
         defaults::store(&self.changes, settings, by, how).await
     }
 
     /// Whether a policy has been replaced whose drops may have to be undone.
-    #[doc(hidden)]
     pub fn has_late_drops(&self) -> bool {
         let list = self.changes.drop_changes.lock();
         list.all().iter().any(|it| it.before.is_some() && it.owed_from.is_some())

@@ -24,7 +24,6 @@ impl MeshHandle {
     }
 
     /// The members of a view that are away, and had this topic or channel when they went.
-    #[doc(hidden)]
     pub fn absent<'v>(&self, view: &'v View, topic: &str, channel: Option<&str>) -> Vec<&'v Member> {
         self.core.absent(view, topic, channel)
     }

@@ -7,14 +7,12 @@ use crate::unused::{Hooks, tasks};
 
 impl MeshHandle {
     /// Take this node's part in deleting unused channels, for as long as this is polled.
-    #[doc(hidden)]
     #[bruit_env::compiled_once]
     pub async fn delete_unused_channels(self, hooks: Box<dyn Hooks>) {
         tasks::run(&self.unused, &*hooks).await;
     }
 
     /// Note that a consumer of any protocol comes. Return false if it has to [establish](Self::establish) its channel first.
-    #[doc(hidden)]
     pub fn admit_consumer(&self, name: &Name) -> bool {
         self.unused.admits(name) && self.is_established(name)
     }

@@ -57,7 +57,6 @@ pub trait Request: Sync {
 
     /// Read a response. As it stands, this is compiled in every crate that asks. A request with a large response repeats it
     /// with `#[inline(never)]`, so that it is compiled once.
-    #[doc(hidden)]
     fn read_response(json: &[u8]) -> serde_json::Result<Option<Self::Response>> {
         serde_json::from_slice(json)
     }
@@ -117,7 +116,6 @@ impl NodeName {
 
     /// Whether a user means this node by `name`: its id, its host, or what reports call nodes that share a host. That is the
     /// host with the HTTP port, or with the id if the port is not known.
-    #[doc(hidden)]
     pub fn is_called(&self, name: &str, http_port: Option<u16>) -> bool {
         let Self { node, host } = self;
         [node.to_string(), host.clone(), format!("{host}:{node}")].iter().any(|it| it == name)

@@ -44,7 +44,6 @@ enum Evidence {
 
 /// Why a node does not reach its mesh.
 #[derive(Debug, Clone)]
-#[doc(hidden)]
 pub struct Obstacle {
     /// Whole sentences.
     pub says: String,

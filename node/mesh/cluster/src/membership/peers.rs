@@ -152,7 +152,6 @@ pub(crate) async fn save(membership: &Membership, to_recall: &[Known], saved: &m
 }
 
 /// Whether the node of this data directory is known never to have met another one.
-#[doc(hidden)]
 pub async fn has_had_no_peer(env: &Env, dir: &Path) -> bool {
     Peers::read(env, dir).await.is_ok_and(|peers| peers.members.is_empty() && peers.known.is_empty())
 }

@@ -109,7 +109,6 @@ impl SendHalf {
     }
 
     /// Whether it has moved to a trunk, which stays for as long as the stream does.
-    #[doc(hidden)]
     pub const fn has_moved(&self) -> bool {
         self.has_moved
     }

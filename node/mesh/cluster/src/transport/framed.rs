@@ -75,7 +75,6 @@ impl Input {
     }
 
     /// The same, but return `None` whenever a part of the frame has arrived.
-    #[doc(hidden)]
     pub async fn frame_or_part(&mut self) -> io::Result<Option<Bytes>> {
         match self {
             Self::Memory(recv) => Ok(Some(recv.recv().await.ok_or(io::ErrorKind::UnexpectedEof)?)),
@@ -98,7 +97,6 @@ impl Input {
     }
 
     /// The same, for as long as each part comes within the `patience`.
-    #[doc(hidden)]
     pub async fn message_within<T: DeserializeOwned>(&mut self, patience: &Patience) -> io::Result<T> {
         loop {
             match patience.wait_for(self.frame_or_part()).await?? {

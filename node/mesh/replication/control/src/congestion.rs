@@ -54,7 +54,6 @@ impl Stream {
 
 impl Control {
     /// Whether this node's own line is taken to be what delays its replicas.
-    #[doc(hidden)]
     pub const fn is_line_full(&self) -> bool {
         self.congestion.is_some()
     }

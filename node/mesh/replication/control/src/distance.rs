@@ -17,14 +17,12 @@ const NEGLIGIBLE: Duration = Duration::from_millis(100);
 
 impl Control {
     /// Note the round trips to the members, as far as they are known.
-    #[doc(hidden)]
     pub fn allow_for(&mut self, round_trips: impl Iterator<Item = (NodeId, Duration)>) {
         self.distances =
             round_trips.filter(|(_, it)| it.saturating_mul(PER_HANDSHAKE) >= NEGLIGIBLE).collect();
     }
 
     /// What the replica's distance adds to the time for its handshake, and after that for each confirmation.
-    #[doc(hidden)]
     pub fn allowance(&self, stream: &Stream) -> Duration {
         let trips = if stream.is_described() { PER_CONFIRMATION } else { PER_HANDSHAKE };
         let time = self.distances.get(&stream.peer.id).map(|round_trip| round_trip.saturating_mul(trips));
@@ -32,7 +30,6 @@ impl Control {
     }
 
     /// The largest [allowance](Self::allowance) of the replicas for which this node's clients may be waiting.
-    #[doc(hidden)]
     pub fn clients_allowance(&self) -> Duration {
         let me = self.facts.me;
         let full = self.streams_of(me).filter(|(_, stream)| stream.cargo[&me] == Share::Full);

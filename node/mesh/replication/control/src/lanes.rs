@@ -422,7 +422,6 @@ impl Control {
     }
 
     /// Note that this node has stalled since it opened a stream.
-    #[doc(hidden)]
     pub fn note_stall(&mut self, id: StreamId) {
         self.streams.entry(id).and_modify(|stream| stream.has_stalled = true);
     }

@@ -128,7 +128,6 @@ impl Latencies {
     }
 }
 
-#[doc(hidden)]
 impl Control {
     /// Note the round trips that gossip has measured. Only each node's shortest counts, or a pause of the nearest one would
     /// make far ones look as good.

@@ -32,7 +32,6 @@ mod distance;
 mod facts;
 mod inbound;
 mod lanes;
-#[doc(hidden)]
 pub mod latency;
 mod owners;
 mod passed_over;

@@ -328,7 +328,6 @@ impl Control {
     }
 
     /// Have the next survey look at an owner, even if it had no backlog last time.
-    #[doc(hidden)]
     pub fn survey_again(&mut self, id: NodeId) {
         self.owners.entry(id).and_modify(|owner| owner.surveyed = None);
     }
@@ -361,7 +360,6 @@ impl Control {
     }
 
     /// Whether an owner is away, and no server is known to have fetched its copies from here. They may be the only ones.
-    #[doc(hidden)]
     pub fn is_unfetched(&self, id: NodeId) -> bool {
         self.facts.working(id).is_none() && !self.feeder(id).is_some_and(|stream| stream.has_merged)
     }
@@ -398,7 +396,6 @@ impl Control {
     ///
     /// Finished messages count only if an owner `has_history` that users can replay. Others are kept just because a member is out
     /// of reach, and an owner that has vanished is one.
-    #[doc(hidden)]
     pub fn finished_owners(&self, has_history: impl Fn(NodeId) -> bool) -> Vec<Peer> {
         let has_heard_all = |id: NodeId, owner: &Owner| match self.lanes.get(&id) {
             None => owner.server.is_some() && owner.peers.is_empty(),

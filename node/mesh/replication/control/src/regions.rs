@@ -6,7 +6,6 @@ use bruit_gossip::NodeId;
 
 use crate::{Control, facts::Node};
 
-#[doc(hidden)]
 impl Control {
     /// Send no messages to a replica in another region, whoever owns them. One that has some already is still heard, and released.
     pub const fn confine_to_region(&mut self, is_confined: bool) {

@@ -88,7 +88,6 @@ impl Control {
 
     /// [`Self::at_risk`] for this node's own messages. A late replica whose bytes advance lacks only what it did before, and the
     /// `unconfirmed` messages of its stream. But only a new comparison can show that it lacks none.
-    #[doc(hidden)]
     pub fn own_at_risk(&self, unconfirmed: impl Fn(StreamId) -> Option<u64>) -> Option<u64> {
         let me = self.facts.me;
         self.short_of(me, 0, |id, stream| {

@@ -74,7 +74,6 @@ impl Search {
 
 impl Control {
     /// Note how much `extra` time a response takes because this node, or most of its peers, are overloaded.
-    #[doc(hidden)]
     pub const fn note_overload(&mut self, extra: Duration) {
         self.overload = extra;
     }

@@ -76,7 +76,6 @@ impl Control {
 
     /// Note which of the slow replicas are `late`, so that publishers were answered without them, and whose bytes are
     /// `advancing`. Return whether that is news.
-    #[doc(hidden)]
     pub fn note_late(&mut self, late: &[StreamId], advancing: &[StreamId]) -> bool {
         let (mut is_news, mut recovered) = (false, Vec::new());
         for (id, stream) in &mut self.streams {
@@ -97,7 +96,6 @@ impl Control {
     }
 
     /// Whether a stream's backlog has to wait, because a replica that has it may be back soon, or is back.
-    #[doc(hidden)]
     pub fn stands_in(&self, id: StreamId) -> bool {
         self.streams.get(&id).is_some_and(|stream| {
             let node = stream.peer.id;

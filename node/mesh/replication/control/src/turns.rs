@@ -28,7 +28,6 @@ struct Claim {
 
 impl Control {
     /// Whether a stream may send the next piece of the `bytes` that its replica lacks.
-    #[doc(hidden)]
     pub fn take_turn(&mut self, now: Time, id: StreamId, is_history: bool, bytes: u64) -> bool {
         let Some(stream) = self.streams.get(&id) else { return false };
         let Some(&share) = stream.cargo.values().min() else { return false };
@@ -59,7 +58,6 @@ impl Control {
     }
 
     /// Note that a stream has nothing more to send.
-    #[doc(hidden)]
     pub fn end_turn(&mut self, id: StreamId) {
         self.turn.take_if(|turn| turn.stream == id);
     }

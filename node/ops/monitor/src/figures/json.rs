@@ -24,7 +24,6 @@ pub fn render(
 }
 
 /// The same with the `unclaimed_count` of each topic, for which the released rows have no field.
-#[doc(hidden)]
 pub fn render_with(
     figures: Figures<impl IntoIterator<Item = TopicRow>>,
     memory: bool,

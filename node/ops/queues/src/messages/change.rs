@@ -92,11 +92,9 @@ pub struct Outcome {
     pub unreached: u64,
     /// How many of the promoted messages and routed copies were retries. Nodes of 0.4.0 count neither these nor the next.
     #[serde(default)]
-    #[doc(hidden)]
     pub retries: u64,
     /// How many of them were scheduled, in any channel.
     #[serde(default)]
-    #[doc(hidden)]
     pub scheduled: u64,
     /// The cancelled copies in each topic to which routes lead.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -130,7 +128,6 @@ impl Queues {
     ///
     /// # Errors
     /// As [`change_messages`](Self::change_messages).
-    #[doc(hidden)]
     #[bruit_env::compiled_once]
     pub async fn promote_retries(
         &self,

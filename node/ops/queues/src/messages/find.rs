@@ -83,9 +83,7 @@ pub struct Find {
 }
 
 /// What has other nodes look for an ambiguous text too, and the conditions that go with it.
-#[doc(hidden)]
 pub const OR_CONTAINS: &str = "or_contains";
-#[doc(hidden)]
 pub const OR_ONLY: &str = "or_only";
 
 impl Find {

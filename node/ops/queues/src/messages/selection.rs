@@ -153,7 +153,6 @@ pub fn may_be_in_body(sought: &str) -> bool {
 }
 
 /// Whether a search means both a comparison and that very text.
-#[doc(hidden)]
 pub fn is_ambiguous(sought: &str) -> bool {
     let sought = sought.trim();
     let compares = |part| Comparison::parse(part).is_some_and(|it| it.is_field && !it.sign.starts_with('='));

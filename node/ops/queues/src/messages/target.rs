@@ -23,7 +23,6 @@ use crate::error::Error;
 /// Now it misses the topic, and refuses.
 pub const TOPIC_WITH_CONDITIONS: &str = "only_in";
 /// The same if only retries are to be promoted. An earlier release would promote the scheduled messages too.
-#[doc(hidden)]
 pub const TOPIC_WITH_RETRIES: &str = "retries_in";
 /// The same if a channel's filter has to apply. An earlier release would show what it withholds.
 pub const TOPIC_WITH_FILTER: &str = "filtered_in";

@@ -12,13 +12,11 @@ use super::{notes::matching_topics, source::Source};
 use crate::{error::Error, queues::Queues};
 
 /// Most policies that the mesh may have when a queue's attributes add one. The rest is left to operators.
-#[doc(hidden)]
 pub const QUEUE_POLICIES_MAX: usize = POLICIES_MAX / 4 * 3;
 /// The same beside a node of 0.1.0, which drops the oldest of 16,384.
 const OLDER_POLICIES_MAX: usize = 12_288;
 
 /// Which of those two limits applies.
-#[doc(hidden)]
 pub fn queue_policies_max(view: &View) -> usize {
     let has_older = view.members().iter().any(|member| view.lacks(member.peer.id, Capability::Sqs));
     if has_older { OLDER_POLICIES_MAX } else { QUEUE_POLICIES_MAX }

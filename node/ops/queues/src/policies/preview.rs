@@ -58,7 +58,6 @@ pub struct Losses {
 }
 
 /// Who gets to see a preview or a warning.
-#[doc(hidden)]
 pub struct Viewer<'a> {
     /// What the client's token allows, if it showed one.
     pub grant: Option<&'a Grant>,
@@ -73,7 +72,6 @@ impl Queues {
     ///
     /// # Errors
     /// The policy is invalid, or cannot hold in this mesh.
-    #[doc(hidden)]
     pub async fn preview_policy(
         &self,
         typed: &Setting,
@@ -128,7 +126,6 @@ impl Queues {
     }
 
     /// What to warn of when a policy has been set, as sentences without a full stop.
-    #[doc(hidden)]
     pub async fn policy_warnings(&self, policy: &Policy, viewer: &Viewer<'_>) -> Vec<String> {
         let followed = self.node.broker.policies();
         let team = viewer.grant.filter(|_| viewer.is_team);

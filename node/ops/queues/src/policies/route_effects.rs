@@ -4,7 +4,6 @@ use bruit_broker::{Policies, Policy, Route, is_route};
 use bruit_wire::TopicName;
 
 /// If the `policy` is a route: a quota of its target that does not cover all its sources.
-#[doc(hidden)]
 pub fn bypassed_quota(policies: &Policies, policy: &Policy) -> Option<String> {
     let route = Route::of(Some(policy).filter(|it| is_route(&it.key))?).ok()?;
     // A `*` in the source is matched only by one in the quota.
@@ -14,14 +13,12 @@ pub fn bypassed_quota(policies: &Policies, policy: &Policy) -> Option<String> {
 }
 
 /// If the `policy` is a route: a topic that it leads to, and that refuses publishes when one of its channels is full.
-#[doc(hidden)]
 pub fn refusing_behind(policies: &Policies, policy: &Policy) -> Option<TopicName> {
     let route = Route::of(Some(policy).filter(|it| is_route(&it.key))?).ok()?;
     topics_behind(policies, &route).find(|topic| policies.may_be_full(topic.as_str())).cloned()
 }
 
 /// The target of a route, and the topics to which further routes lead from there.
-#[doc(hidden)]
 pub fn topics_behind<'a>(policies: &'a Policies, route: &'a Route) -> impl Iterator<Item = &'a TopicName> {
     [&route.target].into_iter().chain(policies.downstream_of(&route.target))
 }

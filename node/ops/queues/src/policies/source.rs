@@ -10,7 +10,6 @@ use bruit_pull::Queue;
 use crate::{audit::Author, error::Error};
 
 #[derive(Debug, Clone, Copy)]
-#[doc(hidden)]
 pub enum Source<'a> {
     /// Somebody has typed it. What is valid but looks like a mistake is refused unless it `is_forced`.
     Operator { is_forced: bool },

@@ -30,7 +30,6 @@ pub struct SizeLimit {
 
 impl PublishRouter {
     /// The rules of a topic, which need not exist.
-    #[doc(hidden)]
     pub fn check<'a>(&'a self, topic: &'a TopicName) -> PublishCheck<'a> {
         PublishCheck { broker: &self.broker, topic, size: None }
     }

@@ -117,7 +117,6 @@ impl Recents {
 
 impl PublishRouter {
     /// Say whether topics with `store=off` keep messages at a node without peers too. Nobody misses a node that has never joined.
-    #[doc(hidden)]
     pub fn keep_always(&self, keeps: bool) {
         self.late.keeps_always.store(keeps, Relaxed);
     }

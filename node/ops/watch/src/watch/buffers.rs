@@ -62,13 +62,11 @@ pub fn other_collector(view: &View) -> Option<Peer> {
 
 impl Watch {
     /// How often sidecars are asked to report.
-    #[doc(hidden)]
     pub fn report_interval(&self) -> Duration {
         (self.config.alarms.settled / 4).clamp(Duration::from_secs(1), Duration::from_secs(15))
     }
 
     /// Take in rows, and return whether all have found room.
-    #[doc(hidden)]
     pub fn merge_buffers(&self, rows: impl IntoIterator<Item = BufferRow>) -> bool {
         self.with_buffers(|table, now| {
             let mut has_room = true;
@@ -80,7 +78,6 @@ impl Watch {
     }
 
     /// The sidecars of one owner, or of all. Away from the collector, their counts and ages may be minutes old.
-    #[doc(hidden)]
     pub fn buffers(&self, owner: Option<&Owner>) -> Vec<BufferRow> {
         let is_listed =
             |row: &BufferRow| row.state != BufferState::Gone && owner.is_none_or(|it| *it == row.owner);
@@ -92,7 +89,6 @@ impl Watch {
     }
 
     /// Forget a sidecar that is silent or has stopped, until it reports again. Return whether there was one.
-    #[doc(hidden)]
     pub fn dismiss_buffer(&self, id: &str, owner: Option<&Owner>) -> bool {
         self.with_buffers(|table, now| table.dismiss(id, owner, now))
     }

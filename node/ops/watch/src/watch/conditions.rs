@@ -124,7 +124,6 @@ impl Snapshot {
     }
 
     /// The same with the policies that make a backlog harmless.
-    #[doc(hidden)]
     pub fn diagnose_under(&mut self, alarms: &Alarms, policies: &Policies) {
         self.topics.iter_mut().for_each(|topic| topic.diagnose_under(alarms, policies));
         self.name_full_line();
@@ -167,7 +166,6 @@ impl Snapshot {
 
     /// The same for a rollout that does not wait for nodes that have been `away` for so long. What the others have of their
     /// messages still counts: it is at risk until it has all its copies among those.
-    #[doc(hidden)]
     pub fn hazards_ignoring(&self, away: Duration) -> Vec<(&'static str, String)> {
         let awaited = messages::awaiting_failover(self);
         let ignored =

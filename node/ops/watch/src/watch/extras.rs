@@ -49,7 +49,6 @@ impl Extras {
 
 impl Watch {
     /// Add the extras to this node's report. A team gets its own queues, and no links.
-    #[doc(hidden)]
     pub fn add_extras(
         &self,
         wanted: &ReportQuery,

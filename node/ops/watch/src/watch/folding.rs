@@ -11,7 +11,6 @@ use super::{
 
 impl TopicRow {
     /// Replace the rows of its broadcast channels with their sum.
-    #[doc(hidden)]
     pub fn fold_broadcasts(&mut self) {
         self.fold_broadcasts_except(|_| false);
     }

@@ -67,7 +67,6 @@ impl Watch {
     }
 
     /// Tell the mesh if this node stops without unfinished messages. Its replica may be about to go too, and could not say it.
-    #[doc(hidden)]
     pub fn note_stop(&self) {
         let topics = Vec::from_iter(self.broker.topics().filter(|it| self.is_promised(it.name().as_str())));
         let is_empty =

@@ -13,18 +13,14 @@
 
 mod active;
 mod admission;
-#[doc(hidden)]
 pub mod broadcast;
-#[doc(hidden)]
 mod buffer_row;
-#[doc(hidden)]
 pub mod buffers;
 pub mod callers;
 pub mod charts;
 mod clones;
 pub mod collect;
 mod conditions;
-#[doc(hidden)]
 pub mod extras;
 pub mod findings;
 mod folding;
@@ -52,7 +48,6 @@ pub mod snapshot;
 mod sought;
 pub mod team;
 mod team_snapshot;
-#[doc(hidden)]
 pub mod tiles;
 mod totals;
 mod unpassed;
@@ -178,13 +173,11 @@ impl Watch {
     }
 
     /// Also measure what these send to other nodes.
-    #[doc(hidden)]
     pub fn measure_relays(&self, relays: &Arc<Relays>) {
         self.relays.get_or_init(|| Arc::clone(relays));
     }
 
     /// Report the messages that an nsqd has left and nobody delivers, in the rest of a sentence about this node.
-    #[doc(hidden)]
     pub fn set_nsqd_backlog(&self, says: Option<String>) {
         *self.nsqd_backlog.lock() = says;
     }

@@ -439,7 +439,6 @@ pub(crate) struct Holding {
 
 impl ReportQuery {
     /// Whether the broadcast channels of a topic are one row. They are not if channels are sought by name.
-    #[doc(hidden)]
     pub fn folds_broadcasts(&self) -> bool {
         self.channel.is_none() && (self.find.is_empty() || self.topics.len() != 1)
     }

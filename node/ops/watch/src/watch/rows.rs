@@ -485,7 +485,6 @@ impl ChannelRow {
     }
 
     /// The policies that drop its messages, each with how many it has.
-    #[doc(hidden)]
     pub fn dropped_by(&self) -> impl Iterator<Item = (&String, &u64)> {
         self.detail.iter().flat_map(|detail| &detail.dropped_by)
     }

@@ -18,7 +18,6 @@ impl TopicRow {
     }
 
     /// The same, but a topic with the policy `unclaimed` is expected to do without channels, unless that spares its dead letters.
-    #[doc(hidden)]
     pub fn diagnose_under(&mut self, alarms: &Alarms, policies: &Policies) {
         let has_no_reader = !self.paused && self.channel_count == 0 && self.channels.is_empty();
         let is_unread = has_no_reader && self.depth > 0 && self.oldest_ms > Some(millis(alarms.unread));

@@ -148,7 +148,6 @@ pub struct NodeRow {
     pub(crate) figures: HostFigures,
     pub copies: ReplicationReport,
     /// What is worth knowing about its replicas, and breaks no condition.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Finding>,
     #[serde(skip)]

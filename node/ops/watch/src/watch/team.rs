@@ -53,7 +53,6 @@ impl Team {
     }
 
     /// Whose buffering sidecars it sees.
-    #[doc(hidden)]
     pub fn owner(&self) -> Owner {
         Owner::of(&self.0)
     }

@@ -58,7 +58,6 @@ impl Snapshot {
     }
 
     /// The same [under these policies](Self::diagnose_under).
-    #[doc(hidden)]
     pub fn diagnose_for_team(&mut self, team: &Team, alarms: &Alarms, policies: &Policies) {
         let refusals = self.refusals_by_shared_quotas(team);
         let owner = team.owner();

@@ -93,7 +93,6 @@ impl Platform {
     }
 
     /// The processes of a group, each with its parent if it is a mere fork of that. Empty if the platform does not tell.
-    #[doc(hidden)]
     #[must_use]
     pub fn process_group(self, group: u32) -> BTreeMap<i32, Option<i32>> {
         match (self, group) {

@@ -53,7 +53,6 @@ pub(super) struct Issuer {
 }
 
 /// Why a node can verify nobody's token.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Unverifiable {
     /// The rest of a sentence about the node.

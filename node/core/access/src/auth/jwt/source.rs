@@ -18,7 +18,6 @@ const RESPONSE_MAX: usize = 256 * 1024;
 /// The file in the data directory: the SHA-256 of a URL, and then the keys that came from there.
 const SAVED: &str = "issuer-keys";
 
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum KeyLocation {
     File(PathBuf),

@@ -61,7 +61,6 @@ pub struct Removed {
 
 /// What a removal has done, and what it could not.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Removal {
     pub removed: Removed,
     /// Whether a missing node may keep messages that were meant to go, because they have no copy in reach.

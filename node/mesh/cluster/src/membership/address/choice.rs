@@ -50,7 +50,6 @@ pub(crate) type Requested = (BoundaryId, Instant);
 
 /// The address for one start of a node.
 #[derive(Debug, Clone, Copy)]
-#[doc(hidden)]
 pub struct Choice {
     pub ip: IpAddr,
     /// Whether this process has run the node at another address before.

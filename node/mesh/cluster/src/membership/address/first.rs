@@ -20,7 +20,6 @@ use crate::membership::{
 const SEEDS_WAIT: Duration = Duration::from_secs(2);
 
 /// Choose the address to start with, or a placeholder.
-#[doc(hidden)]
 pub async fn first_address(config: &Config, env: &Env) -> Choice {
     let wanted = Wanted::of(config);
     let can_be_missing = !wanted.bound.is_unspecified() && !wanted.bound.is_loopback();
