@@ -44,7 +44,7 @@ class Application(unittest.TestCase):
         for mode in [APP, SIDECAR | ACCOUNTS]:
             self.assertIn(flag, self.args(mode, push={"t/c": entry}))
         self.assertIn(flag, self.args(SIDECAR, push={"t/c": entry}, declarePolicies=True))
-        self.assertIn("--push=t/c=http://a/ concurrency=16", self.args(SIDECAR, push={"t/c": entry}), "as in 0.5.0")
+        self.assertIn("--push=t/c=http://a/ concurrency=16", self.args(SIDECAR, push={"t/c": entry}), "policies apply only on request")
 
     def test_an_unknown_key_of_a_push_entry_is_refused_only_where_it_was_never_taken(self) -> None:
         push = {"t/c": {"url": "http://a/", "owner": "shop"}}

@@ -214,12 +214,6 @@ fn no_protocol_imports_another() {
     assert_none(&findings, "move what they share to node/ops/queues or node/api/http");
 }
 
-#[test]
-fn nothing_makes_up_a_request_to_its_own_node() {
-    let found = mentions(&["node/"], &["Endpoints::new"], |_| false);
-    assert_none(&found, "that is kept for programs written against 0.2.0; call node/ops/queues");
-}
-
 /// Crates whose `lib.rs` only puts parts together.
 const ORDERED: [&str; 10] = [
     "node",

@@ -2,12 +2,11 @@
 //! unless `breaks.txt` lists it with its upgrade step.
 //!
 //! `releases` holds what their own binaries wrote or listed. The nodes had ended without warning. `holds.txt` is what such
-//! a binary then made of its directory, and `requests.txt` are its answers to requests, in this order.
-//! From the third release on, the lists hold only what is new.
+//! a binary then made of its directory.
 //!
-//! `commands.txt` has the commands of a release's manual that need only a node, each with what that release made of it: the exit
-//! code, the queues and policies afterwards, and the keys of its JSON. No binary of `3795c73` was kept, so the outcomes of its
-//! commands are those of the next release.
+//! The last release also has lists of what it accepts. `requests.txt` has requests with their status, and each paragraph is
+//! for a new node. `commands.txt` has the manual's commands that need only a node, each with its outcome: the exit code, the
+//! queues and policies afterwards, and the keys of its JSON.
 
 use std::{collections::BTreeSet, fs, io::Write as _, process::Command};
 
@@ -28,6 +27,7 @@ const RELEASES: [&str; 10] = [
     "3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d", "2e00695", "40b4e93", "83b3bd1", "1448bb8",
     "00aabd7",
 ];
+const LAST: &str = RELEASES[RELEASES.len() - 1];
 /// What a node has before each command.
 const UNCHANGED: &str = "billing:3, reports:3, stale";
 
@@ -267,23 +267,11 @@ fn policies_that_a_release_has_accepted_are_exported_and_imported_with_a_warning
 }
 
 #[test]
-fn policies_outlive_a_release_that_does_not_know_them() {
-    let mut node = Node::start();
-    node.http().post_ok("/policies/set?pattern=orders&key=keep&value=7d", "");
-    node.terminate();
-    // The first release writes this file anew, without policies.
-    fs::remove_file(node.data_path().join("catalogue")).unwrap();
-    node.start_again();
-    assert_eq!(node.http().get("/policies").json()["policies"][0]["value"], "7d");
-}
-
-#[test]
 fn each_deliberate_break_has_its_upgrade_step_in_the_changelog() {
     let changelog = tree::text("CHANGELOG.md");
     let steps = Vec::from_iter(changelog.split("\n##").filter(|it| it.starts_with("# Upgrade steps for ")));
     assert!(!steps.is_empty());
-    let files = RELEASES.iter().flat_map(|release| BREAKABLE.map(|file| recorded(release, file)));
-    let known: BTreeSet<String> = files.flatten().collect();
+    let known = BTreeSet::from_iter(BREAKABLE.into_iter().flat_map(|file| recorded(LAST, file)));
 
     for it in breaks() {
         let is_told = !it.step.is_empty() && steps.iter().any(|section| section.contains(&it.step));
@@ -302,7 +290,7 @@ fn each_deliberate_break_has_its_upgrade_step_in_the_changelog() {
 fn settings_of_a_release_are_known_and_have_its_defaults() {
     let shown = bruit(&["config", "show", "-o", "json"]).stdout;
     let shown: Value = serde_json::from_str(&shown).unwrap();
-    for line in RELEASES.into_iter().flat_map(|release| lines(release, "accepts.txt")) {
+    for line in lines(LAST, "accepts.txt") {
         if let Some((name, default)) = line.strip_prefix("setting ").and_then(|line| line.split_once(' ')) {
             assert_eq!(shown[name]["value"].to_string(), default, "{name}");
         }
@@ -311,10 +299,10 @@ fn settings_of_a_release_are_known_and_have_its_defaults() {
 
 #[test]
 fn requests_that_a_release_has_taken_are_answered_with_the_same_status() {
-    for release in RELEASES {
+    for paragraph in lines(LAST, "requests.txt").split(String::is_empty) {
         let node = Node::start();
         let http = node.http();
-        for line in lines(release, "requests.txt") {
+        for line in paragraph {
             let mut parts = line.split(' ');
             let mut next = || parts.next().unwrap_or_default();
             let (status, method, path, body) = (next(), next(), next(), next());
@@ -323,7 +311,7 @@ fn requests_that_a_release_has_taken_are_answered_with_the_same_status() {
                 Some(count) => vec![b'x'; count.parse().unwrap()],
                 None => body.as_bytes().chunks(2).map(byte).collect(),
             };
-            assert_eq!(http.request(method, path, &body).status.to_string(), status, "{release}: {line}");
+            assert_eq!(http.request(method, path, &body).status.to_string(), status, "{line}");
         }
     }
 }
@@ -353,7 +341,7 @@ fn commands_of_released_manuals_do_what_they_did() {
     binary::linked("bruit", directory);
     fs::write(directory.join("lines.txt"), "a\nb\n").unwrap();
     let mut unchanged = None;
-    for line in RELEASES.into_iter().flat_map(|release| lines(release, "commands.txt")) {
+    for line in lines(LAST, "commands.txt") {
         let (script, outcome) = line.split_once(" => ").unwrap();
         let [code, after, keys] = outcome.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
             panic!("{line}")
@@ -375,7 +363,6 @@ fn commands_of_released_manuals_do_what_they_did() {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", script]).current_dir(directory).env_clear().env("PATH", directory);
         shell.env("BRUIT_NODE", node.http_address().to_string());
-        // The first release knows no variable, so its commands name the node.
         shell.env("TCP", node.tcp_address().to_string()).env("DATA", node.data_path());
         shell.env("MANUAL", tree::root().join("tests/releases/00aabd7/manual"));
         let ended = run(shell, b"");

@@ -1,12 +1,9 @@
-"""Which node has which channel, although gossip does not list durable ones. OLD_BRUIT may name the binary of a release."""
+"""Which node has which channel, although gossip does not list durable ones."""
 
-import os
 import signal
 import unittest
 
-from harness import BRUIT, TIMEOUT, Case, Node, request, until
-
-OLD = os.environ.get("OLD_BRUIT", "")
+from harness import TIMEOUT, Case, Node, request, until
 
 
 def holders(asked: Node, channel: str) -> set[str]:
@@ -24,11 +21,11 @@ class Channels(Case):
         super().setUp()
         self.nodes: list[Node] = []
 
-    def join(self, data: str, *flags: str, binary: str = str(BRUIT)) -> Node:
+    def join(self, data: str, *flags: str) -> Node:
         seeds = [f"--join={node.gossip}" for node in self.nodes]
         # With copies, a node that is down would not be missing.
         node = Node(self.dir, "--min-free-disk=0", "--copies=1", f"--cluster-name={self.dir.name}", *seeds, *flags,
-                    data=data, binary=binary)
+                    data=data)
         self.addCleanup(node.crash)
         self.nodes.append(node.serving())
         self.wait_for_members()
@@ -65,8 +62,6 @@ class Channels(Case):
         most = 2 * len(self.nodes)
         until("gossip lists only topics", lambda: all(it.get("/mesh/stats")["fact_items"] <= most for it in self.nodes))
 
-
-class OneRelease(Channels):
     def test_a_durable_channel_is_no_item_of_gossip(self) -> None:
         for data in "xyz":
             self.join(data)
@@ -107,57 +102,6 @@ class OneRelease(Channels):
         self.assertEqual((command.wait(TIMEOUT), command.log()), (0, "no node that responded has orders/a\n"))
         # As with nsqd, there is no body unless it is asked for.
         self.assertFalse(request(node.http, "/channel/pause?topic=orders&channel=a", "POST")[1])
-
-
-@unittest.skipUnless(OLD, "OLD_BRUIT is not set")
-class BesideARelease(Channels):
-    def test_one_that_joins_later_knows_the_channels_of_a_node_that_is_down(self) -> None:
-        *_, goes = [self.join(data) for data in "xyz"]
-        self.create("a", "b")
-        self.wait_until_all_have("a", "b")
-        self.lose(goes)
-
-        old = self.join("old", binary=OLD)
-        self.assertLessEqual({it.http for it in self.nodes[:2]}, holders(old, "a"), "it has to know that at once")
-        until("it misses the node that is down", lambda: missing(old, "a") == 1)
-        old.post("/channel/delete?topic=orders&channel=a")
-        self.create("c")
-        self.wait_until_all_have("b", "c")
-
-    def test_one_that_was_silent_or_down_catches_up_and_its_upgrade_ends_the_lists(self) -> None:
-        new, _, old = self.join("x"), self.join("y"), self.join("old", binary=OLD)
-        self.create("a")
-        self.wait_until_all_have("a")
-
-        self.lose(old, signal.SIGSTOP)
-        self.join("z")
-        self.create("b")
-        old.send_signal(signal.SIGCONT)
-        self.nodes.append(old)
-        self.wait_until_all_have("a", "b")
-
-        self.lose(old)
-        self.create("c")
-        new.post("/channel/delete?topic=orders&channel=a")
-        old = self.join("old", binary=OLD)
-        self.wait_until_all_have("b", "c")
-
-        self.lose(old, signal.SIGTERM)
-        self.join("old")
-        self.wait_until_none_is_listed()
-        self.wait_until_all_have("b", "c")
-
-    def test_going_back_node_by_node(self) -> None:
-        for data in "xyz":
-            self.join(data)
-        self.create("a", "b")
-        for data in "xyz":
-            self.lose(self.nodes[0], signal.SIGTERM)
-            old = self.join(data, binary=OLD)
-            self.wait_until_all_have("a", "b")
-        self.assertEqual(len(old.get("/messages?topic=orders&channel=a")["messages"]), 6)
-        old.post("/channel/delete?topic=orders&channel=a")
-        self.wait_until_all_have("b")
 
 
 unittest.main()

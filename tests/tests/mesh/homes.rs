@@ -267,7 +267,7 @@ fn no_import_or_policy_sets_the_home_of_a_fifo_queue_back() {
     let (stale, section) = (format!("{} 1", mesh[0].id()), "[policies.\"q.fifo/sqs\"]\n");
     assert!(exported.contains(section), "{exported}");
     let folder = tempfile::tempdir().expect("there is a place for files");
-    let file = folder.path().join("as-0.2.0-wrote-it.toml");
+    let file = folder.path().join("with-a-stale-home.toml");
     fs::write(&file, exported.replace(section, &format!("{section}sqs-home = \"{stale}\"\n")))
         .expect("it can be written");
 

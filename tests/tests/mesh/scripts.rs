@@ -9,7 +9,7 @@ fn hosts_files_and_addresses_that_change_or_are_dead() {
 
 #[test]
 fn which_node_has_which_channel() {
-    python(&["mesh/channels.py", "OneRelease"], &[]);
+    python(&["mesh/channels.py"], &[]);
 }
 
 #[test]

@@ -230,7 +230,7 @@ fn defaults_go_with_their_queue_by_every_protocol() {
     sqs(&mesh[1], "DeleteQueue", &sqs(&mesh[1], "GetQueueUrl", &json!({ "QueueName": "t" })));
     wait_for_policies(&mesh, &["t copies=2"]);
 
-    // As a script for 0.4.0 cleans up.
+    // A script may clean up what has gone with its queue.
     said(&mesh[0], &["policy", "unset", "t/sqs", "default:expire"]);
 }
 

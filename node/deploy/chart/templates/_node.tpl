@@ -190,7 +190,7 @@ volumeMounts:
 {{- end }}
 
 {{/*
-Not empty if the Services declare 4151 as TCP. That ends a proxy's rules on paths, which releases of 0.5.0 may have.
+Not empty if the Services declare 4151 as TCP. That ends a proxy's rules on paths, on which an installation may rely.
 So by default it happens only where tokens are known to cross that port.
 */}}
 {{- define "bruit.isHttpOpaque" -}}

@@ -2,7 +2,7 @@
 backoff, channel-concurrency, expire, fair, force, lease, max-attempts, max-depth, only, order, priority, rate, start, unused
 {{- end }}
 
-{{/* Not empty if policies in app.push apply. 0.5.0 ignored them, and they can drop messages or need another permission. */}}
+{{/* Not empty if policies in app.push apply. They can drop messages or need another permission, so a sidecar has to ask for them. */}}
 {{- define "bruit.declaresPolicies" -}}
 {{- if or (.Values.app).declarePolicies (eq .Values.mode "app") (.Values.serviceAccounts).enabled }}yes{{ end }}
 {{- end }}
