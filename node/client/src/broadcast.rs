@@ -31,8 +31,6 @@ pub(crate) struct OwnChannel {
 #[derive(Default)]
 struct State {
     bookmark: Option<HeaderValue>,
-    /// The client's count of failed attempts at the last response, if that had no bookmark.
-    failures_at_old_node: Option<u64>,
     needs_reset: bool,
     has_warned: bool,
     /// A moving average. A handler counts as slow until it has proved quick.
@@ -64,13 +62,13 @@ impl OwnChannel {
         state.job_time = (3 * state.job_time + took) / 4;
     }
 
-    pub(crate) fn note(&self, pulled: &Value, failed_attempts: u64) {
+    pub(crate) fn note(&self, pulled: &Value) {
         let mut state = self.state.lock();
         if let Some(bookmark) = pulled["bookmark"].as_str().and_then(|text| text.parse().ok()) {
             state.bookmark = Some(bookmark);
         } else if !std::mem::replace(&mut state.has_warned, true) {
             tracing::warn!(
-                "the node is older than 0.6.0, so {} may miss messages without notice",
+                "{} may miss messages without notice: let the header Bruit-Bookmark through the proxy",
                 self.queue
             );
         }
@@ -78,11 +76,6 @@ impl OwnChannel {
             tracing::warn!("{} has missed {missed} messages", self.queue);
             state.needs_reset = true;
         }
-
-        // An older node reports no gaps. There may be one after any failure, and on the way to or from such a node.
-        let failures = pulled["bookmark"].is_null().then_some(failed_attempts);
-        state.needs_reset |= failures != state.failures_at_old_node;
-        state.failures_at_old_node = failures;
     }
 
     pub(crate) async fn reset_if_needed(&self) {

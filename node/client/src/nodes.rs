@@ -107,7 +107,6 @@ struct Shared {
     /// Set once requests need not wait for the choice of a node.
     has_chosen: OnceCell<()>,
     failovers: AtomicU64,
-    failed_attempts: AtomicU64,
     /// Asks for a look at the mesh before its time.
     doubted: Notify,
 }
@@ -143,7 +142,6 @@ impl Nodes {
             choice: choice.into(),
             has_chosen: OnceCell::new_with((!waits_for_choice).then_some(())),
             failovers: AtomicU64::new(0),
-            failed_attempts: AtomicU64::new(0),
             doubted: Notify::new(),
         });
         let (exit, exiting) = exit::channel();
@@ -303,9 +301,6 @@ impl Nodes {
             if traffic == Traffic::Publish && answer.status().is_success() {
                 self.shared.choice.lock().has_published = true;
             }
-            if answer.status().is_server_error() {
-                self.count_failed_attempt(traffic);
-            }
             Attempt::Final(Ok(answer))
         };
         self.insist(traffic, Instant::now() + self.patience(), urgency, attempt).await
@@ -351,9 +346,6 @@ impl Nodes {
                     outcome = attempt(Arc::clone(&node)) => outcome,
                     why = self.until_given_up(&node, urgency, deadline) => Attempt::Failed(Err(why)),
                 };
-                if !matches!(outcome, Attempt::Final(_)) {
-                    self.count_failed_attempt(traffic);
-                }
                 match outcome {
                     Attempt::Final(result) => {
                         round.blame_others(&self.shared, traffic);
@@ -399,17 +391,6 @@ impl Nodes {
             if self.shared.has_other(node) || Instant::now() >= deadline {
                 return why;
             }
-        }
-    }
-
-    /// How many attempts at requests other than publishes have failed, even if a retry has succeeded.
-    pub(crate) fn failed_attempts(&self) -> u64 {
-        self.shared.failed_attempts.load(Relaxed)
-    }
-
-    fn count_failed_attempt(&self, traffic: Traffic) {
-        if traffic != Traffic::Publish {
-            self.shared.failed_attempts.fetch_add(1, Relaxed);
         }
     }
 

@@ -156,7 +156,7 @@ impl Task {
         if !connection.has_headers {
             return Err(Error::new(
                 ErrorKind::Foreign,
-                format!("what responds at {} is an nsqd, or older than 0.2.0", node.server()),
+                format!("what responds at {} is an nsqd: name a node of bruit", node.server()),
             ));
         }
         let mut silent = pin!(nodes.until_silent(node));

@@ -255,7 +255,7 @@ impl Worker {
             .and_then(parse)
             .ok_or_else(|| Error::new(ErrorKind::Foreign, "the response has no messages"))?;
         if let Some(own_channel) = own_channel {
-            own_channel.note(&response, self.api.nodes.failed_attempts());
+            own_channel.note(&response);
             own_channel.reset_if_needed().await;
         }
         Ok(self.admit(jobs).await)

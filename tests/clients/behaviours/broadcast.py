@@ -304,33 +304,3 @@ def no_bookmarks(stage: Stage) -> None:
     receive(driver, "a")
     stop(driver)
     same(driver.resets, 1)
-
-
-@behaviour
-def upgrade(stage: Stage) -> None:
-    node = stage.start()
-    headers: dict[str, str] = {}
-    refusals: list[int] = []
-
-    def respond(target: str, method: str, body: str) -> tuple[int, Any]:
-        if refusals and target.startswith("/pull"):
-            return refusals.pop(), {}
-        return request(node.http, target, method, body, headers=dict(headers))
-
-    driver = subscribed(stage.driver(stage.proxy(respond)), concurrency=1)
-
-    def expect_resets(count: int, step: str) -> None:
-        # The first may go to a pull that was waiting already.
-        for number in range(3):
-            publish(node, f"{step} {number}")
-            receive(driver, f"{step} {number}")
-        same((step, driver.resets), (step, count))
-
-    refusals.append(502)
-    expect_resets(2, "failure at an old node")
-    headers["Bruit-Bookmark"] = "new"
-    expect_resets(3, "first bookmark")
-    refusals.append(502)
-    expect_resets(3, "failure with a bookmark")
-    headers.clear()
-    expect_resets(4, "back at an old node")

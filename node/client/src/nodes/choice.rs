@@ -102,7 +102,7 @@ impl Choice {
         }
     }
 
-    /// Draw for the nodes that work and have no lot yet. Those of 0.3.0 get none: without an id, they may be of another mesh.
+    /// Draw for the nodes that work and have no lot yet. A sidecar or a load balancer has no id, and so gets none.
     pub(super) fn draw_lots(&mut self, random: impl Fn() -> u64) {
         if self.lots.len() > LOTS_MAX {
             self.lots.retain(|id, _| self.nodes.iter().any(|node| node.first_id.get() == Some(id)));

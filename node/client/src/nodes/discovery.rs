@@ -112,7 +112,7 @@ async fn ask(shared: &Shared, node: &Arc<Node>) -> Result<()> {
     let zone = shared.zone.as_ref().map(|zone| format!("&zone={}", escaped(zone))).unwrap_or_default();
     let mut answer =
         shared.send(node, get(&format!("/mesh/entrances?tls={}{zone}", server.secure)), QUESTION).await?;
-    // An earlier release and a sidecar say only where they are themselves.
+    // A sidecar says only where it is itself.
     let is_alone = answer.status() == StatusCode::NOT_FOUND;
     if is_alone {
         answer = shared.send(node, get("/info"), QUESTION).await?;

@@ -52,8 +52,6 @@ export class OwnChannel {
   private hasWarned = false
   /** A moving average. A handler counts as slow until it has proved quick. */
   private jobTime = BATCH_TIME
-  /** The connection's count of failed attempts at the last response, if that had no bookmark. */
-  private failuresAtOldNode?: number
   /** Pulls overlap, but resets must not. */
   private resets = Promise.resolve()
 
@@ -80,22 +78,17 @@ export class OwnChannel {
   }
 
   /** Resolves once `onReset` has ended, if that is due, or the worker stops. */
-  note({ bookmark, missed }: Progress, failedAttempts: number): Promise<void> {
+  note({ bookmark, missed }: Progress): Promise<void> {
     if (bookmark) {
       this.bookmark = bookmark
     } else if (!this.hasWarned) {
       this.hasWarned = true
-      console.warn(`bruit: ${this.queue.topic}: the node is older than 0.6.0, so messages may be missed without notice`)
+      console.warn(`bruit: ${this.queue.topic}: messages may be missed without notice: let the header Bruit-Bookmark through the proxy`)
     }
     if (missed) {
       this.report(new BruitError(`this process has missed ${missed} messages`))
       this.needsReset = true
     }
-
-    // An older node reports no gaps. There may be one after any failure, and on the way to or from such a node.
-    const failures = bookmark ? undefined : failedAttempts
-    this.needsReset ||= failures !== this.failuresAtOldNode
-    this.failuresAtOldNode = failures
     return (this.resets = this.resets.then(() => this.resetIfNeeded()))
   }
 

@@ -70,7 +70,7 @@ export class Client {
 }
 
 function httpHeader([name, text]: [string, string]): [string, string] {
-  // A proxy that traces sets these too, and a node of 0.4.0 refuses a header that comes under two names.
+  // Under their own names, a proxy that traces can continue the trace.
   if (TRACE_HEADERS.includes(name) && /^[ -~]+$/.test(text) && text === text.trim()) return [name, text]
   // HTTP would trim or refuse some values.
   return [`bruit-base64-${name}`, base64(text)]

@@ -54,8 +54,6 @@ const UNTRUSTED = /CERT|UNABLE_TO_VERIFY|^ERR_SSL|^EPROTO$/
 
 export class Connection {
   readonly timeout: number
-  /** Of requests other than publishes, even if a retry has succeeded. */
-  failedAttempts = 0
   private readonly nodes: Nodes
   private readonly token: Token
   private readonly transport: Transport
@@ -97,7 +95,6 @@ export class Connection {
       } catch (error) {
         if (error instanceof BruitError) throw error
         failures.set(node.url, error)
-        if (traffic !== 'publish') this.failedAttempts++
       }
       const errors = [...failures.values()]
       const isTokenRefused = errors.some((it) => it instanceof TokenRefusal)

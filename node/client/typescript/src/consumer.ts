@@ -319,7 +319,7 @@ export class Consumer {
 
   private async accept(pulled: Pulled): Promise<void> {
     const { messages } = pulled
-    if (this.ownChannel) await this.ownChannel.note(pulled, this.connection.failedAttempts)
+    if (this.ownChannel) await this.ownChannel.note(pulled)
     if (this.isStopping) return this.leases.giveBack(messages.map(({ receipt }) => receipt))
     const { isolate, concurrency } = this.settings
     const suspects: Job[] = []

@@ -129,7 +129,7 @@ export class Cron {
     const declare = (query: Query) => this.connection.call<Declared>('/declare', query, { signal: this.stopping })
     this.refuseOther((await declare({ topic })).inherited)
     let declared = await declare({ topic, ...TOPIC_POLICIES })
-    // Somebody has removed the default, and no other has replaced it. Nodes of 0.4.0 refuse `force`, and keep nothing.
+    // Somebody has removed the default, and no other has replaced it.
     if (declared.kept) declared = await declare({ topic, ...TOPIC_POLICIES, force: true })
     this.refuseOther(declared.overridden)
     await declare(this.queue)

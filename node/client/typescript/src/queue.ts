@@ -78,7 +78,7 @@ export function parseName(name: string): { topic: string; channel?: string } {
 
 /** The node checks names and values, so a new policy needs no new client. */
 export function policyParameters(policies: ChannelPolicies | TopicPolicies): Record<string, string> {
-  // A node of 0.4.0 refuses `force`, even if it is false.
+  // `force: false` must not count as a policy, since a worker that has any needs the permission `manage`.
   const given = Object.entries(policies).filter(([name, value]) => (name === 'force' ? Boolean(value) : value !== undefined))
   return Object.fromEntries(given.map(([name, value]) => [name.replace(/[A-Z]/g, '-$&').toLowerCase(), String(value ?? '')]))
 }

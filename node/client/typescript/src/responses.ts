@@ -3,7 +3,7 @@
 import { type BruitError, InvalidMessageError, InvalidRequestError, PermissionDeniedError, QueueFullError } from './errors.js'
 import type { Response } from './http/response.js'
 import type { Address } from './nodes.js'
-import { isOlderThanClient, ofSentence, type Refusal } from './sentences.js'
+import { ofSentence, type Refusal } from './sentences.js'
 
 /** How much of a proxy's page is quoted. */
 const QUOTE_MAX = 200
@@ -14,7 +14,7 @@ const OWN_FIELDS: Record<string, string[]> = {
   '/pull': ['messages'],
   '/declare': ['changed'],
 }
-const MARKS = ['x-nsq-content-type', 'x-bruit-error', 'x-bruit-refused']
+const MARKS = ['x-nsq-content-type', 'x-bruit-error']
 
 /** A node cannot serve the request now, and has said why. */
 export class NodeUnavailable extends Error {
@@ -49,8 +49,6 @@ export function interpret(node: Address, endpoint: string, response: Response): 
   if (status >= 500 || status === 408 || status === 429) {
     throw refusal ? new NodeUnavailable(`${status} ${said}`, { cause: refusal }) : new Error(`${status} ${said}`)
   }
-  // During an upgrade, another node may do.
-  if (isOlderThanClient(said)) throw new Error('it is older than 0.4.0')
 
   const error = Object.assign(finalError(node, status, said, refusal?.code), refusal)
   if (isOfNode && status === 401) throw new TokenRefusal(said, { cause: error })
@@ -95,7 +93,7 @@ function isFromNode(endpoint: string, { status, headers }: Response, document: u
 }
 
 function refusalOf({ status, headers }: Response, message: string): Refusal {
-  const code = headers.get('x-bruit-error') ?? headers.get('x-bruit-refused')
+  const code = headers.get('x-bruit-error')
   if (!code) return ofSentence(status, message)
   const number = (name: string) => (/^\d+$/.test(headers.get(name) ?? '') ? Number(headers.get(name)) : undefined)
   return { code, index: number('x-bruit-error-index'), limit: number('x-bruit-error-limit') }

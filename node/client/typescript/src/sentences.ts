@@ -1,4 +1,4 @@
-// The one place that reads the words of a refusal: for nodes up to 0.5.0, and behind a proxy that strips headers.
+// The one place that reads the words of a refusal, which are all that is left behind a proxy that strips headers.
 
 export interface Refusal {
   code: string
@@ -25,11 +25,6 @@ export function ofSentence(status: number, text: string): Refusal {
     if (found) return { code, index, limit: limit(found.groups ?? {}) }
   }
   return { code: BY_STATUS[status] ?? 'other', index }
-}
-
-/** Whether a node lacks parameters that came with 0.4.0. */
-export function isOlderThanClient(text: string): boolean {
-  return /^there is no parameter "(ack|backoff)"/.test(text)
 }
 
 function limit({ bytes, time }: Record<string, string>): number | undefined {

@@ -62,8 +62,6 @@ class OwnChannel:
         self._has_warned = False
         # A moving average. A handler counts as slow until it has proved quick.
         self._job_time = BATCH_TIME
-        # The transport's count of failed attempts at the last response, if that had no bookmark.
-        self._failures_at_old_node: int | None = None
 
     def batch_size(self, concurrency: int) -> int:
         jobs_per_slot = BATCH_TIME / max(self._job_time, 1e-6)
@@ -72,20 +70,15 @@ class OwnChannel:
     def note_job(self, seconds: float) -> None:
         self._job_time = (3 * self._job_time + seconds) / 4
 
-    def note(self, pulled: Response, failed_attempts: int) -> None:
+    def note(self, pulled: Response) -> None:
         if "bookmark" in pulled:
             self.bookmark = pulled["bookmark"]
         elif not self._has_warned:
             self._has_warned = True
-            self._log.warning("the node is older than 0.6.0, so messages may be missed without notice")
+            self._log.warning("messages may be missed without notice: let the header Bruit-Bookmark through the proxy")
         if missed := pulled.get("missed"):
             self._log.warning("this process has missed %d messages", missed)
             self._needs_reset = True
-
-        # An older node reports no gaps. There may be one after any failure, and on the way to or from such a node.
-        failures = None if "bookmark" in pulled else failed_attempts
-        self._needs_reset |= failures != self._failures_at_old_node
-        self._failures_at_old_node = failures
 
     def reset_if_needed(self, stopping: threading.Event) -> None:
         """Wait for `on_reset`, unless the worker stops."""

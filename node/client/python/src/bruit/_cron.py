@@ -135,7 +135,7 @@ class Cron:
     def _declare(self) -> None:
         self._refuse_other(self._send(_requests.declare(self._topic, {})).get("inherited", {}))
         declared = self._send(_requests.declare(self._topic, TOPIC_POLICIES))
-        # Somebody has removed the default, and no other has replaced it. Nodes of 0.4.0 refuse `force`.
+        # Somebody has removed the default, and no other has replaced it.
         if declared.get("kept"):
             declared = self._send(_requests.declare(self._topic, {**TOPIC_POLICIES, "force": True}))
         self._refuse_other(declared.get("overridden", {}))

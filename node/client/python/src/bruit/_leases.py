@@ -108,7 +108,7 @@ class Leases:
             self._on_deletion()
             self._last_deletion = response["last_deletion"]
         if self._own_channel:
-            self._own_channel.note(response, self._transport.failed_attempts)
+            self._own_channel.note(response)
             self._own_channel.reset_if_needed(give_up)
         return leases
 

@@ -58,7 +58,7 @@ class NodeProcess:
         except ValueError:
             self.kill()
             why = log.read_text(errors="replace")
-            raise UnavailableError(f"{command[0]} has not started; it has to be 0.4.0 or later:\n{why}") from None
+            raise UnavailableError(f"{command[0]} has not started:\n{why}") from None
         self.http, self.tcp = addresses["http"], addresses["tcp"]
 
     def kill(self) -> None:

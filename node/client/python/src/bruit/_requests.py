@@ -53,7 +53,7 @@ def publish(topic: str, message: Outgoing) -> Request:
     body, headers = _content(message)
     lines = {}
     for name, value in headers.items():
-        # Instrumented HTTP sets these too, and the node refuses a header that comes under two names.
+        # Under their own names, a proxy that traces can continue the trace.
         if name in TRACE_HEADERS and value.isascii() and value.isprintable():
             lines[name] = value
         else:
@@ -77,9 +77,9 @@ def declare(name: str, policies: Mapping[str, Policy]) -> Request:
         if isinstance(value, timedelta):
             value = duration(seconds(key, value))
         query[key.replace("_", "-")] = "" if value is None else str(value)
-    # A node of 0.4.0 refuses the parameter, even if it is false.
-    if (force := query.pop("force", "").lower()) not in ("", "false"):
-        query["force"] = force
+    # `force` is no policy, so `None` has nothing to remove.
+    if query.get("force") == "":
+        del query["force"]
     return Request("/declare", query | names(name))
 
 

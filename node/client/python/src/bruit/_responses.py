@@ -19,7 +19,7 @@ from ._errors import (
 from ._http import Reply
 from ._nodes import Address
 from ._requests import Request
-from ._sentences import Refusal, is_older_than_client, of_sentence
+from ._sentences import Refusal, of_sentence
 
 Response = dict[str, Any]
 
@@ -91,7 +91,7 @@ def _is_from_node(path: str, reply: Reply, document: Response) -> bool:
         # Another service may respond to everything with 200, and the message would be lost.
         is_buffered = path == "/publish" and not document
         return is_buffered or path not in OWN_FIELDS or not OWN_FIELDS[path].isdisjoint(document)
-    if any(mark in reply.headers for mark in ("x-nsq-content-type", "x-bruit-error", "x-bruit-refused")):
+    if any(mark in reply.headers for mark in ("x-nsq-content-type", "x-bruit-error")):
         return True
 
     # A proxy may strip headers that it does not know. Gateways write such JSON too, but rarely with this type.
@@ -105,7 +105,7 @@ def _refusal(reply: Reply, document: Response) -> Refusal:
             return int(reply.headers[name])
         return None
 
-    if code := reply.headers.get("x-bruit-error") or reply.headers.get("x-bruit-refused"):
+    if code := reply.headers.get("x-bruit-error"):
         return Refusal(code, number("x-bruit-error-index"), number("x-bruit-error-limit"))
     return of_sentence(reply.status, str(document.get("message")))
 
@@ -135,9 +135,6 @@ def _error(node: Address, request: Request, reply: Reply, document: Response, co
         return QueueFullError(f"{said}: publish again later, add workers, or raise the policy max-depth")
     if status >= 500 or status in (408, 429):
         return UnavailableError(said)
-    if is_older_than_client(said):
-        # During an upgrade, another node may do.
-        return UnavailableError("it is older than 0.4.0")
 
     if "message" not in document:
         said = f"{node}: {said}"
@@ -153,5 +150,5 @@ def _error(node: Address, request: Request, reply: Reply, document: Response, co
     if status == 413:
         return InvalidMessageError(f"{said}: publish less at a time")
     if status == 404:
-        return InvalidRequestError(f"{said}: check the name, and that the node runs bruit 0.4.0 or later")
+        return InvalidRequestError(f"{said}: check the name, and that the address is a node's")
     return InvalidRequestError(said)

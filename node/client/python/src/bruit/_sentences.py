@@ -1,4 +1,4 @@
-"""The one place that reads the words of a refusal: for nodes up to 0.5.0, and behind a proxy that strips headers."""
+"""The one place that reads the words of a refusal, which are all that is left behind a proxy that strips headers."""
 
 from __future__ import annotations
 
@@ -34,11 +34,6 @@ def of_sentence(status: int, text: str) -> Refusal:
         if found := beginning.match(text):
             return Refusal(code, index, _limit(found.groupdict()))
     return Refusal(BY_STATUS.get(status, "other"), index, None)
-
-
-def is_older_than_client(text: str) -> bool:
-    """Whether a node lacks parameters that came with 0.4.0."""
-    return text.startswith(('there is no parameter "ack"', 'there is no parameter "backoff"'))
 
 
 def _limit(found: dict[str, str]) -> int | None:

@@ -44,8 +44,6 @@ class Transport:
     name: str
     timeout: float
     pid: int = field(default_factory=os.getpid)
-    failed_attempts: int = 0
-    """Of requests other than publishes, even if a retry has succeeded."""
 
     def send(
         self, request: Request, *, timeout: float | None = None, give_up: threading.Event | None = None
@@ -72,8 +70,6 @@ class Transport:
             except (UnavailableError, ProxyError) as failure:
                 if node not in failures or isinstance(failure, ProxyError):
                     failures[node] = failure
-                if traffic != "publish":
-                    self.failed_attempts += 1
                 self._search(node, deadline - now())
                 # A proxy may refuse this request alone, which must not move the others.
                 if not all(isinstance(it, ProxyError) for it in [failure, *failures.values()]):
