@@ -7,6 +7,9 @@
 //! A broadcast is the exception, since nobody else wants its messages. It pulls a batch, which waits in line for the places. Its acks
 //! go together and hold up nothing, since they may wait for a publisher's node that has just died.
 
+#[cfg(test)]
+mod tests;
+
 use std::{
     collections::VecDeque,
     convert::Infallible,
