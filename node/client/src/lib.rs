@@ -27,7 +27,6 @@
 //! [`subscription`] keep one connection. bruit's own commands and its sidecar use the first two directly.
 
 mod api;
-mod broadcast;
 mod builder;
 mod client;
 #[doc(hidden)]

@@ -7,6 +7,7 @@
 //! A broadcast is the exception, since nobody else wants its messages. It pulls a batch, which waits in line for the places. Its acks
 //! go together and hold up nothing, since they may wait for a publisher's node that has just died.
 
+mod own_channel;
 #[cfg(test)]
 mod tests;
 
@@ -31,9 +32,9 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+use self::own_channel::{OnReset, OwnChannel};
 use crate::{
     api::{Api, post},
-    broadcast::{OnReset, OwnChannel},
     declared::policies,
     error::{Error, ErrorKind},
     failure::Failure,

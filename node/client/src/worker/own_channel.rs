@@ -19,11 +19,11 @@ const BATCH_TIME: Duration = Duration::from_millis(100);
 
 #[derive(Clone, derive_more::Debug)]
 #[debug("OnReset")]
-pub(crate) struct OnReset(pub(crate) Arc<dyn Fn() -> BoxFut<'static, Result<(), Failure>> + Send + Sync>);
+pub(super) struct OnReset(pub(super) Arc<dyn Fn() -> BoxFut<'static, Result<(), Failure>> + Send + Sync>);
 
-pub(crate) struct OwnChannel {
+pub(super) struct OwnChannel {
     /// The parameters that name it.
-    pub(crate) queue: String,
+    pub(super) queue: String,
     on_reset: Option<OnReset>,
     state: Mutex<State>,
 }
@@ -39,7 +39,7 @@ struct State {
 
 impl OwnChannel {
     /// `topic` is the parameter that names the topic.
-    pub(crate) fn new(api: &Api, topic: &str, on_reset: Option<OnReset>) -> Self {
+    pub(super) fn new(api: &Api, topic: &str, on_reset: Option<OnReset>) -> Self {
         let system = rustix::system::uname();
         let name = name(&system.nodename().to_string_lossy(), std::process::id(), api.nodes.random() as u32);
         let state = Mutex::new(State { needs_reset: true, job_time: BATCH_TIME, ..State::default() });
@@ -47,22 +47,22 @@ impl OwnChannel {
     }
 
     /// The value of the header `Bruit-Bookmark`.
-    pub(crate) fn bookmark(&self) -> HeaderValue {
+    pub(super) fn bookmark(&self) -> HeaderValue {
         self.state.lock().bookmark.clone().unwrap_or(HeaderValue::from_static("new"))
     }
 
     /// How many messages the handler gets through in [`BATCH_TIME`], and at least one for each of its places.
-    pub(crate) fn batch_size(&self, concurrency: usize) -> usize {
+    pub(super) fn batch_size(&self, concurrency: usize) -> usize {
         let jobs_per_place = BATCH_TIME.div_duration_f64(self.state.lock().job_time).max(1.0);
         (concurrency as f64 * jobs_per_place) as usize
     }
 
-    pub(crate) fn note_job(&self, took: Duration) {
+    pub(super) fn note_job(&self, took: Duration) {
         let mut state = self.state.lock();
         state.job_time = (3 * state.job_time + took) / 4;
     }
 
-    pub(crate) fn note(&self, pulled: &Value) {
+    pub(super) fn note(&self, pulled: &Value) {
         let mut state = self.state.lock();
         if let Some(bookmark) = pulled["bookmark"].as_str().and_then(|text| text.parse().ok()) {
             state.bookmark = Some(bookmark);
@@ -78,7 +78,7 @@ impl OwnChannel {
         }
     }
 
-    pub(crate) async fn reset_if_needed(&self) {
+    pub(super) async fn reset_if_needed(&self) {
         let Some(OnReset(reset)) = self.on_reset.as_ref().filter(|_| self.state.lock().needs_reset) else {
             return;
         };
@@ -88,7 +88,7 @@ impl OwnChannel {
         }
     }
 
-    pub(crate) async fn leave(&self, api: &Api) {
+    pub(super) async fn leave(&self, api: &Api) {
         if self.state.lock().bookmark.is_some() {
             let _ = timeout(LEAVE_TIMEOUT, api.post(&format!("/unsubscribe?{}", self.queue))).await;
         }
