@@ -3,52 +3,39 @@
 //! A worker pulls over HTTP, because a lease then outlasts its connection and the restart of any node. A
 //! [`Subscription`](crate::Subscription) is faster, and loses its messages with its connection.
 //!
-//! **Invariant:** a worker has no more leases than it has places for jobs, and a place is free once its job's answer is confirmed.
-//! A broadcast is the exception, since nobody else wants its messages. It pulls a batch, which waits in line for the places. Its acks
-//! go together and hold up nothing, since they may wait for a publisher's node that has just died.
+//! This file has the settings. A run is one of two loops: for a [`shared`] channel, or for a [`broadcast`]. Both get their jobs from a
+//! [`puller`], and hand them to a [`runner`]. Only handlers have tasks of their own, so dropping a run ends all of it.
 
+mod batch;
+mod broadcast;
 mod own_channel;
+mod puller;
+mod runner;
+mod shared;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::VecDeque,
-    convert::Infallible,
-    future::pending,
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{future::pending, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
-use http::HeaderValue;
-use tokio::{
-    select,
-    sync::oneshot,
-    time::{Instant, sleep, timeout},
-};
+use futures_util::FutureExt;
 
-use self::own_channel::{OnReset, OwnChannel};
+use self::{
+    broadcast::BroadcastRun,
+    own_channel::{OnReset, OwnChannel},
+    runner::Runner,
+    shared::SharedRun,
+};
 use crate::{
-    api::{Api, post},
-    declared::policies,
+    api::Api,
     error::{Error, ErrorKind},
     failure::Failure,
-    isolation::{Isolation, Place},
-    job::{Job, PAUSE},
+    isolation::Isolation,
+    job::Job,
 };
 
 const LEASE: Duration = Duration::from_secs(30);
-/// Most messages that a node gives to one pull.
+/// Most messages that a node gives to one pull, and most receipts that it takes in one request.
 const BATCH_MAX: usize = 100;
-/// How long a pull waits. A worker that stops lets its last one end, since messages may be on their way.
-const WAIT: Duration = Duration::from_secs(2);
-/// While a batch lasts, so often at least its finished jobs are acknowledged, and the leases of the waiting ones extended.
-const UPKEEP: Duration = Duration::from_secs(1);
 
 /// The settings of a worker. [`Client::worker`](crate::Client::worker) makes one.
 ///
@@ -74,9 +61,6 @@ pub struct Worker {
     is_broadcast: bool,
     on_reset: Option<OnReset>,
 }
-
-/// A job that may start. A suspect has a place.
-type Admitted<'a> = (Job, Option<Place<'a>>);
 
 impl Worker {
     pub(crate) const fn new(api: Api, queue: Result<String, Error>, isolation: Arc<Isolation>) -> Self {
@@ -153,216 +137,20 @@ impl Worker {
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        if let Ok(queue) = &self.queue {
-            tracing::info!("working on {queue}, up to {} at a time", self.concurrency);
-        }
-        let topic = self.queue.as_ref().ok().filter(|_| self.is_broadcast);
-        let own_channel = topic.map(|topic| OwnChannel::new(&self.api, topic, self.on_reset.clone()));
-        let handler = Arc::new(handler);
-        let mut stop = pin!(stop.map(drop));
-        let mut running = FuturesUnordered::new();
-        let has_pulled = AtomicBool::new(false);
-        // At most one.
-        let mut pulls = FuturesUnordered::new();
-        let (mut line, mut finished) = (VecDeque::<Admitted<'_>>::new(), Vec::new());
-        let (mut acks, mut extensions) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let upkeep_every = UPKEEP.min(self.lease / 6);
-        let mut upkeep = pin!(sleep(upkeep_every));
-        let outcome = loop {
-            let starting = line.len().min(self.concurrency.saturating_sub(running.len()));
-            running.extend(
-                line.drain(..starting).map(|job| self.work(job, Arc::clone(&handler), own_channel.as_ref())),
-            );
-            if line.is_empty() {
-                acks.extend(acks_of(&mut finished));
-                if pulls.is_empty() && running.len() < self.concurrency {
-                    pulls.push(self.pull(
-                        self.concurrency - running.len(),
-                        &has_pulled,
-                        own_channel.as_ref(),
-                    ));
-                }
-            }
-            select! {
-                biased;
-                () = &mut stop => break Ok(()),
-                Some(()) = acks.next() => {}
-                Some(()) = extensions.next() => {}
-                () = &mut upkeep, if !line.is_empty() => {
-                    acks.extend(acks_of(&mut finished));
-                    extensions.push(Job::extend_all(line.iter().map(|(job, _)| job.clone()).collect(), self.lease));
-                    upkeep.as_mut().reset(Instant::now() + upkeep_every);
-                }
-                Some(job) = running.next() => finished.extend(job),
-                Some(pulled) = pulls.next() => match pulled {
-                    Ok(jobs) => {
-                        line.extend(jobs);
-                        upkeep.as_mut().reset(Instant::now() + upkeep_every);
-                    }
-                    Err(why) => break Err(why),
-                },
-            }
+        let stop = stop.map(drop);
+        let queue = match &self.queue {
+            Ok(queue) => queue,
+            // As in both loops, a stop goes before an error.
+            Err(why) => return stop.now_or_never().ok_or_else(|| why.clone()),
         };
+        tracing::info!("working on {queue}, up to {} at a time", self.concurrency);
 
-        let give_back = async {
-            // There is a pull only while the line is empty.
-            if let Ok(Some(Ok(jobs))) = timeout(2 * WAIT, pulls.next()).await {
-                line.extend(jobs);
-            }
-            self.give_back(&Vec::from_iter(line.into_iter().map(|(job, _)| job)), Duration::ZERO).await;
-        };
-        acks.extend(acks_of(&mut finished));
-        let finish = running.for_each_concurrent(None, |job| Job::ack_all(Vec::from_iter(job)));
-        tokio::join!(biased; give_back, acks.collect::<()>(), finish);
-        if let Some(own_channel) = &own_channel {
-            own_channel.leave(&self.api).await;
-        }
-        outcome
-    }
-
-    async fn pull(
-        &self,
-        room: usize,
-        has_pulled: &AtomicBool,
-        own_channel: Option<&OwnChannel>,
-    ) -> Result<Vec<Admitted<'_>>, Error> {
-        let queue = self.queue.as_ref().map_err(Error::clone)?;
-        let queue = own_channel.map_or(queue, |it| &it.queue);
-        let count = own_channel.map_or(room, |it| it.batch_size(self.concurrency)).min(BATCH_MAX);
-        let target =
-            format!("/pull?{queue}&n={count}&wait={}s&lease={}ms", WAIT.as_secs(), self.lease.as_millis());
-        let mut request = post(&target, Bytes::new())?;
-        if !has_pulled.load(Relaxed) {
-            request.headers_mut().insert("bruit-defaults", HeaderValue::from_static("true"));
-        }
-        if let Some(own_channel) = own_channel {
-            request.headers_mut().insert("bruit-bookmark", own_channel.bookmark());
-        }
-        let response = match self.api.call(request).await {
-            Err(why) if why.is_transient() => {
-                tracing::warn!("cannot pull from {queue} yet: {why}");
-                sleep(PAUSE).await;
-                return Ok(Vec::new());
-            }
-            response => response?,
-        };
-        has_pulled.store(true, Relaxed);
-        for (key, value) in policies(&response["defaults"]) {
-            tracing::info!("the default {key}='{value}' applies to {queue}");
-        }
-
-        let parse = |messages: &Vec<_>| {
-            messages.iter().map(|it| Job::parse(it, &self.api, queue, self.lease)).collect()
-        };
-        let jobs = response["messages"]
-            .as_array()
-            .and_then(parse)
-            .ok_or_else(|| Error::new(ErrorKind::Foreign, "the response has no messages"))?;
-        if let Some(own_channel) = own_channel {
-            own_channel.note(&response);
-            own_channel.reset_if_needed().await;
-        }
-        Ok(self.admit(jobs).await)
-    }
-
-    /// Give back the suspects that find no room. That comes before any job starts, since a crash would cost them an attempt.
-    async fn admit(&self, jobs: Vec<Job>) -> Vec<Admitted<'_>> {
-        let (mut admitted, mut surplus) = (Vec::new(), Vec::new());
-        for job in jobs {
-            // A broadcast that kills the process takes its channel along.
-            if self.is_broadcast || !(self.isolates && job.was_unanswered()) {
-                admitted.push((job, None));
-            } else if let Some(place) = self.isolation.admit(job.attempts(), self.concurrency) {
-                admitted.push((job, Some(place)));
-            } else {
-                surplus.push(job);
-            }
-        }
-
-        if !surplus.is_empty() {
-            let keeping = Vec::from_iter(admitted.iter().map(|(job, _)| job.keep()));
-            select! {
-                biased;
-                () = self.give_back(&surplus, self.isolation.delay()) => {}
-                () = join_all(keeping).then(|_| pending()) => {}
-            }
-        }
-        admitted
-    }
-
-    async fn give_back(&self, jobs: &[Job], delay: Duration) {
-        let _answering = self.isolation.answering();
-        let mut given = Job::give_back(jobs, delay).await;
-        if given.as_ref().is_err_and(Error::is_bad_request) {
-            // The nodes' `--max-req-timeout` is shorter. Without a pause, the next pull would bring them back at once.
-            given = Job::give_back(jobs, Duration::ZERO).await;
-            sleep(PAUSE).await;
-        }
-        if let Err(why) = given {
-            tracing::warn!("{} messages may use an attempt without having run: {why}", jobs.len());
+        let runner = Runner::new(&self, handler);
+        if self.is_broadcast {
+            let channel = OwnChannel::new(&self.api, queue, self.on_reset.clone());
+            BroadcastRun::new(&self, &channel, runner).until(stop).await
+        } else {
+            SharedRun::new(&self, queue, runner).until(stop).await
         }
     }
-
-    /// Run a job, and answer for it. A broadcast's job is returned instead if it only needs an ack.
-    async fn work<F>(
-        &self,
-        (job, place): Admitted<'_>,
-        handler: Arc<impl Fn(Job) -> F + Send + Sync + 'static>,
-        own_channel: Option<&OwnChannel>,
-    ) -> Option<Job>
-    where
-        F: Future<Output = Result<(), Failure>> + Send + 'static,
-    {
-        let mut keeping = Box::pin(job.keep().then(|()| pending::<Infallible>()));
-        if place.is_some() {
-            select! {
-                biased;
-                () = self.isolation.answers_confirmed() => {}
-                never = &mut keeping => match never {},
-            }
-        }
-
-        // In another task, a handler that panics or computes does not keep leases from being extended.
-        let (mut sender, result) = oneshot::channel();
-        let (given, began) = (job.clone(), Instant::now());
-        self.api.nodes.spawn(Box::pin(async move {
-            select! {
-                biased;
-                () = sender.closed() => {}
-                result = handler(given) => drop(sender.send(result)),
-            }
-        }));
-        let result = select! {
-            biased;
-            result = timeout(self.timeout, result) => match result {
-                Ok(result) => result.unwrap_or_else(|_| Err("the handler has panicked".into())),
-                Err(_) => Err(format!("the handler has timed out after {:?}", self.timeout).into()),
-            },
-            never = keeping => match never {},
-        };
-        if let Some(own_channel) = own_channel {
-            own_channel.note_job(began.elapsed());
-        }
-
-        let _answering = self.isolation.answering();
-        let settled = match &result {
-            Ok(()) if self.is_broadcast => return Some(job),
-            Ok(()) => job.ack().await,
-            // Without dead letters, a nack would bring it back.
-            Err(failure) if self.is_broadcast && failure.is_rejection() => {
-                tracing::warn!("message {} is rejected, and dropped: {}", job.id(), failure.text());
-                return Some(job);
-            }
-            Err(failure) => job.nack(failure).await,
-        };
-        if let Err(why) = settled {
-            tracing::warn!("message {} may come again: {why}", job.id());
-        }
-        None
-    }
-}
-
-/// Take all `finished` jobs, and make the requests that acknowledge them.
-fn acks_of(finished: &mut Vec<Job>) -> Vec<impl Future<Output = ()> + use<>> {
-    std::mem::take(finished).chunks(BATCH_MAX).map(|jobs| Job::ack_all(jobs.to_vec())).collect()
 }
