@@ -140,7 +140,6 @@ impl Connection {
     }
 
     /// Send the `current` token if it is new, so that the connection outlasts the old one.
-    #[doc(hidden)]
     pub fn renew_token(&mut self, current: Option<String>) {
         let is_new = |token: &String| !token.is_empty() && self.token.0.as_ref() != Some(token);
         if let Some(token) = current.filter(is_new).filter(|_| self.has_reauth()) {

@@ -34,8 +34,9 @@ pub struct MissingNode {
     pub why: String,
 }
 
+// For the sidecar, which declares through `Nodes`.
+#[doc(hidden)]
 impl Declared {
-    #[doc(hidden)]
     pub fn parse(response: &Value) -> Self {
         let list = |key: &str| response[key].as_array().into_iter().flatten();
         let missing = |it: &Value| MissingNode {
@@ -53,7 +54,6 @@ impl Declared {
         }
     }
 
-    #[doc(hidden)]
     pub fn log(&self, queue: &str) {
         for warning in &self.warnings {
             tracing::warn!("{queue}: {warning}");

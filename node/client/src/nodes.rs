@@ -170,13 +170,11 @@ impl Nodes {
     }
 
     /// Give nodes longer to answer from now on, at the price of a later failover, and back off from those that fail.
-    #[doc(hidden)]
     pub fn allow_slow_line(&self) {
         self.shared.allows_slow_line.store(true, Relaxed);
     }
 
     /// Let the next request to each node through, however long that has failed.
-    #[doc(hidden)]
     pub fn end_pauses(&self) {
         self.shared.end_pauses();
     }
@@ -261,7 +259,6 @@ impl Nodes {
     ///
     /// # Errors
     /// As [`ask`](Self::ask).
-    #[doc(hidden)]
     pub async fn ask_slowly(&self, request: &Request<Bytes>, sending: Duration) -> Result<Response<Bytes>> {
         self.ask_with(request, Urgency::Background { bytes: request.body().len(), sending }).await
     }
