@@ -5,7 +5,6 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use bruit_env::{BoxFut, Conn, Env, Spawn, real};
 use bruit_fetch::{Dial, Dialer, HttpClient, HttpServer, Proxy};
 use bruit_layers::certificates::{FlagFile, Trust};
-use bruit_wire::Endpoint;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     runtime::Handle,
@@ -16,12 +15,9 @@ use crate::{
     client::Client,
     error::{Error, ErrorKind},
     isolation::Isolation,
-    nodes::{Nodes, Setup, Spread, TokenSource},
+    nodes::{Nodes, Setup, Spread, TokenSource, node_address},
 };
 
-/// A node's usual ports for HTTP, and for NSQ's protocol.
-const HTTP_PORT: u16 = 4151;
-const TCP_PORT: u16 = 4150;
 const PATIENCE: Duration = Duration::from_secs(15);
 /// Longer times would overflow the clock.
 const PATIENCE_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -58,25 +54,6 @@ pub struct Builder {
     spawn: Option<Arc<dyn Spawn>>,
 }
 
-/// Parse the address of a node: a host with or without the port for HTTP, a URL, or the path of a Unix socket.
-///
-/// # Errors
-/// The text is not an address. The error completes a sentence that begins with the text.
-pub fn node_address(text: &str) -> Result<HttpServer, String> {
-    if let Some(endpoint) = Endpoint::unix(text) {
-        return Ok(HttpServer::plain(endpoint));
-    }
-    if text.contains("://") {
-        let found = HttpServer::parse(text).filter(|(_, path)| path == "/").map(|(server, _)| server);
-        return found
-            .ok_or_else(|| "is not a valid address: write host:port or https://host:port".to_owned());
-    }
-    let endpoint = Endpoint::parse(text, Some(HTTP_PORT)).map_err(|error| error.to_string())?;
-    // People who know NSQ write the port for clients.
-    let meant = Endpoint::new(endpoint.host(), HTTP_PORT).filter(|_| endpoint.port() == TCP_PORT);
-    Ok(HttpServer::plain(meant.unwrap_or(endpoint)))
-}
-
 impl Builder {
     /// Begin with any node of the mesh: `host`, `host:4151` with its port for HTTP, or `https://host:4152` to encrypt everything.
     ///
@@ -86,9 +63,13 @@ impl Builder {
         Self::of_servers([]).node(node)
     }
 
-    /// The same from addresses that are parsed already.
+    /// Begin as a sidecar does, from flags that are parsed already. It spreads past a load balancer too.
     #[doc(hidden)]
-    pub fn of_servers(servers: impl IntoIterator<Item = HttpServer>) -> Self {
+    pub fn for_sidecar(seeds: Vec<HttpServer>, trust: Trust, proxy: Option<Proxy>) -> Self {
+        Self { trust, proxy, spread: Spread::UnlessLocal, ..Self::of_servers(seeds) }
+    }
+
+    fn of_servers(servers: impl IntoIterator<Item = HttpServer>) -> Self {
         let (token, zone, name, trust, dial, spawn) = Default::default();
         Self {
             seeds: servers.into_iter().map(Ok).collect(),
@@ -140,12 +121,6 @@ impl Builder {
         Self { spread: if spreads { Spread::Always } else { Spread::Never }, ..self }
     }
 
-    /// Spread past a load balancer too, as a sidecar does.
-    #[doc(hidden)]
-    pub fn spread_unless_local(self) -> Self {
-        Self { spread: Spread::UnlessLocal, ..self }
-    }
-
     /// Appear under this name among the nodes' clients.
     pub fn name(self, name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..self }
@@ -173,17 +148,6 @@ impl Builder {
         self.trust.shown =
             Some((file("tls-cert-file", certificate.into()), file("tls-key-file", key.into())));
         self
-    }
-
-    #[doc(hidden)]
-    pub fn trust(self, trust: Trust) -> Self {
-        Self { trust, ..self }
-    }
-
-    /// Reach all nodes through this proxy, if there is one.
-    #[doc(hidden)]
-    pub fn proxy(self, proxy: Option<Proxy>) -> Self {
-        Self { proxy, ..self }
     }
 
     /// Open all streams with `connect`, which gets a host and a port. This is how a client runs in a simulation.

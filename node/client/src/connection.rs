@@ -50,8 +50,6 @@ pub struct Connection {
     sent: usize,
     /// Whether a layer may still hold written bytes.
     unflushed: bool,
-    /// When the message that was taken last was published, in nanoseconds since 1970.
-    pub(crate) last_timestamp: i64,
     /// Why nothing can be written any more.
     broken: Option<io::Error>,
     /// How long the node waits for the answer to a message.
@@ -92,6 +90,8 @@ pub struct Received {
     pub id: [u8; 16],
     /// Its deliveries, this one included.
     pub attempts: u16,
+    /// When it was published, in nanoseconds since 1970.
+    pub timestamp: i64,
     /// Its header block; empty unless headers were granted.
     pub headers: Bytes,
     pub body: Bytes,
@@ -116,7 +116,6 @@ impl Connection {
             out: Vec::new(),
             sent: 0,
             unflushed: false,
-            last_timestamp: 0,
             broken: None,
             // A server that names none has nsqd's default.
             msg_timeout: Duration::from_millis(granted["msg_timeout"].as_u64().unwrap_or(60_000)),
@@ -267,10 +266,10 @@ impl Connection {
             (FrameType::Message, _) => {
                 let message = MessageView::parse_frame(&frame);
                 let message = message.ok_or_else(|| self.not_nsq("a message is too short"))?;
-                self.last_timestamp = message.timestamp;
                 Reply::Message(Received {
                     id: *message.id,
                     attempts: message.attempts,
+                    timestamp: message.timestamp,
                     headers: frame.slice_ref(message.headers.as_bytes()),
                     body: frame.slice_ref(message.body),
                 })

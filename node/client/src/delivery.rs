@@ -33,20 +33,20 @@ struct State {
 }
 
 impl Leases {
-    /// Turn messages, each with its timestamp, into deliveries, whose leases cannot be extended beyond `expires`.
+    /// Turn messages into deliveries, whose leases cannot be extended beyond `expires`.
     pub(crate) fn hold(
         self: &Arc<Self>,
-        messages: impl Iterator<Item = (Received, i64)>,
+        messages: impl Iterator<Item = Received>,
         expires: Instant,
     ) -> Vec<Delivery> {
         let mut state = self.state.lock();
-        let hold = |(message, timestamp): (Received, i64)| {
+        let hold = |message: Received| {
             let slot = state.free.pop().unwrap_or(state.slots.len());
             if slot == state.slots.len() {
                 state.slots.push(None);
             }
             state.slots[slot] = Some(message.id);
-            Delivery { message, timestamp, slot, leases: Arc::clone(self), expires, answer: Answer::Unseen }
+            Delivery { message, slot, leases: Arc::clone(self), expires, answer: Answer::Unseen }
         };
         messages.map(hold).collect()
     }
@@ -79,7 +79,6 @@ impl Leases {
 #[debug("Delivery {{ id: {:?}, attempts: {}, .. }}", self.id(), self.attempts())]
 pub struct Delivery {
     message: Received,
-    timestamp: i64,
     slot: usize,
     leases: Arc<Leases>,
     expires: Instant,
@@ -124,7 +123,7 @@ impl Delivery {
     /// When it was published.
     #[must_use]
     pub fn timestamp(&self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_nanos(self.timestamp.try_into().unwrap_or(0))
+        UNIX_EPOCH + Duration::from_nanos(self.message.timestamp.try_into().unwrap_or(0))
     }
 
     /// The value of the header with this name, in any case.

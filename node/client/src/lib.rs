@@ -47,8 +47,6 @@ mod subscription;
 mod turns;
 mod worker;
 
-#[doc(hidden)]
-pub use self::builder::node_address;
 pub use self::{
     builder::Builder,
     client::Client,

@@ -13,6 +13,7 @@
 //! addresses that the mesh has named and that have never answered. Those are only probed, so no request waits for them. Nor
 //! does one wait for a node that has refused its `admission`.
 
+mod address;
 mod admission;
 mod choice;
 mod connect;
@@ -50,7 +51,7 @@ use tokio::{
 };
 
 pub(crate) use self::choice::Spread;
-pub use self::node::Node;
+pub use self::{address::node_address, node::Node};
 use self::{
     choice::Choice,
     pacing::Urgency,

@@ -225,7 +225,7 @@ impl Subscriber {
         loop {
             while let Some(reply) = connection.take()? {
                 match reply {
-                    Reply::Message(message) => received.push((message, connection.last_timestamp)),
+                    Reply::Message(message) => received.push(message),
                     // The message has timed out, or was removed.
                     Reply::Error(text)
                         if ["E_FIN_FAILED", "E_REQ_FAILED", "E_TOUCH_FAILED"]

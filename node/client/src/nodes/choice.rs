@@ -141,7 +141,7 @@ mod tests {
     use bruit_wire::lookup::Entrance;
 
     use super::*;
-    use crate::node_address;
+    use crate::nodes::node_address;
 
     fn entrance(host: &str) -> NamedEntrance {
         let entrance = Entrance { host: host.to_owned(), http_port: 4151, ..Entrance::default() };
