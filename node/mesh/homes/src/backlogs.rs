@@ -11,11 +11,11 @@ use bruit_gossip::{Home, NodeId};
 use bruit_wire::TopicName;
 
 use crate::{
+    fifo_migration::{self, Oldest, OldestTerms},
     home_term::HomeTerms,
     keys::parts,
     messages::{Backlog, Backlogs, Clearances, ClearancesOf, Waiting},
     node::Node,
-    older::{self, Oldest, OldestTerms},
 };
 
 /// About how many bytes of messages are read for one answer.
@@ -70,9 +70,11 @@ pub(crate) async fn answer_older(node: &Node, Oldest { topics, asked }: Oldest) 
     let mut reader = Reader { node, asked: &asked, budget: READ_MAX };
     let mut terms = Vec::with_capacity(topics.len());
     for topic in &topics {
-        let search =
-            Search { order: node.broker.policies().order(topic.as_str(), older::CHANNEL), keys_before: 0 };
-        terms.push(reader.clearance(topic, older::CHANNEL, &search).await?.oldest());
+        let search = Search {
+            order: node.broker.policies().order(topic.as_str(), fifo_migration::CHANNEL),
+            keys_before: 0,
+        };
+        terms.push(reader.clearance(topic, fifo_migration::CHANNEL, &search).await?.oldest());
     }
     Ok(OldestTerms { terms, owners: owners(node) })
 }

@@ -28,11 +28,11 @@ use tokio::{
 
 use crate::{
     batch::{self, Batch, Mode},
+    fifo_migration,
     home_term::HomeTerms,
     intake,
     messages::{Answer, HOME_WAIT, Request, Stored, Wanted},
     node::{Node, arbiter},
-    older,
     outcome::{Forwarded, PublishError},
     votes,
 };
@@ -229,7 +229,7 @@ fn route(node: &Node, topic: &TopicName) -> Result<Route, String> {
         return Err("this node has not reached its mesh yet".to_owned());
     }
 
-    let view = older::current_view(node, topic);
+    let view = fifo_migration::current_view(node, topic);
     let Some((home, term)) = view.home(topic.as_str()).and_then(|home| Some((home, home.current()?))) else {
         let arbiter = arbiter(&view, topic).ok_or("no node can be its home")?;
         return Ok(Route { node: arbiter, wanted: Wanted::First });

@@ -13,11 +13,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     batch::{self, Message, Mode},
+    fifo_migration,
     keys::{self, Inherited},
     mandate::Tenure,
     messages::{HOME_WAIT, Place, Stored, Wanted},
     node::{Node, fit, home_near, is_region_unknown, is_surely_arbiter, with_room},
-    older, votes,
+    votes,
 };
 
 /// How long a node waits to hear of a term that another one knows, and how often it looks.
@@ -149,8 +150,11 @@ impl HomeTerms {
         let decided = node.until_view(|view| has_home(view) || is_surely_arbiter(view, topic));
         let _ = timeout(ARBITER_WAIT, decided).await;
 
-        let is_open =
-            || node.mesh.has_started() && !node.is_leaving() && !has_home(&older::current_view(node, topic));
+        let is_open = || {
+            node.mesh.has_started()
+                && !node.is_leaving()
+                && !has_home(&fifo_migration::current_view(node, topic))
+        };
         if is_open() && !votes::may_begin(node, [topic]).await && is_open() {
             return Err(format!("it has no home yet, and {} {}", node.mesh.node_id(), votes::OUTVOTED));
         }
@@ -191,7 +195,7 @@ impl HomeTerms {
     /// earlier one. So it is with a node that has exited, which follows no terms.
     pub(crate) async fn hear_of(&self, topic: &TopicName, term: u64) -> bool {
         let is_known = || {
-            let view = older::current_view(&self.node, topic);
+            let view = fifo_migration::current_view(&self.node, topic);
             let latest = view.home(topic.as_str()).and_then(|home| home.current()).map_or(0, |it| it.number);
             self.node.broker.policies().term(topic.as_str()).unwrap_or(0) >= term.max(latest)
         };
@@ -276,7 +280,8 @@ impl HomeTerms {
 
 /// The term in which this node is a topic's home, if it is.
 fn own_term(node: &Node, topic: &TopicName) -> Option<u64> {
-    let (view, policies): (Arc<View>, _) = (older::current_view(node, topic), node.broker.policies());
+    let (view, policies): (Arc<View>, _) =
+        (fifo_migration::current_view(node, topic), node.broker.policies());
     let home = view.home(topic.as_str()).filter(|home| !home.is_contested())?;
     // After a start, the saved term may be from before a failover.
     let term = home.current().filter(|term| term.node == view.me() && node.mesh.has_started())?.number;

@@ -14,7 +14,7 @@
 //! a home that may have been replaced loses its [`mandate`]. The new home learns the [`keys`] of recent
 //! messages before it takes its [`home_term`]. Older messages stay where they are, so [`gates`] hold a new one back in ordered
 //! channels until those of its key are finished, also in [`replays`].
-//! [`older`] keeps nodes of 0.2.0 informed, which know homes only for SQS's FIFO queues.
+//! [`fifo_migration`] keeps nodes of 0.2.0 informed, which know homes only for SQS's FIFO queues.
 //!
 //! **Invariants:**
 //! - The messages of one publisher are stored in the order in which they came. After one has failed, none behind it is sent.
@@ -27,6 +27,7 @@
 mod asking;
 mod backlogs;
 mod batch;
+mod fifo_migration;
 mod forward;
 mod gates;
 mod home_term;
@@ -35,7 +36,6 @@ mod keys;
 mod mandate;
 mod messages;
 mod node;
-mod older;
 mod outcome;
 mod quorum;
 mod replays;
@@ -57,9 +57,9 @@ use self::{forward::Lines, home_term::HomeTerms, node::Node};
 pub use self::outcome::PublishError;
 pub use self::{
     batch::{Batch, Mode},
+    fifo_migration::{Oldest, OldestTerms, is_home_text},
     forward::Sequence,
     messages::{HOME_WAIT, Place, Stored},
-    older::{Oldest, OldestTerms, is_home_text},
     outcome::Forwarded,
     replays::Replay,
 };
@@ -100,7 +100,7 @@ impl Homes {
         );
 
         // After an upgrade the gates have to be there before any consumer.
-        older::reconcile(&node, &older::fifo_queues(&node.mesh.view()));
+        fifo_migration::migrate(&node, &fifo_migration::fifo_queues(&node.mesh.view()));
         node.env.spawn_until(exit, mandate::tend(Arc::clone(&node), Arc::clone(&home_terms.tenure)));
         node.env.spawn_until(exit, succession::tend(Arc::clone(&home_terms)));
         node.env.spawn_until(exit, gates::tend(Arc::clone(&home_terms)));
@@ -132,14 +132,14 @@ impl Homes {
 
     /// The home of a topic, if that runs 0.2.0. It takes only SQS's sends, and in that release's way.
     pub fn older_home(&self, topic: &TopicName) -> Option<NodeId> {
-        let view = older::current_view(self.node(), topic);
+        let view = fifo_migration::current_view(self.node(), topic);
         let home = view.home(topic.as_str())?.current()?.node;
         view.lacks(home, Capability::Homes).then_some(home)
     }
 
     /// The policy that gives a new FIFO queue its home, on nodes of all releases.
     pub fn policy_of_fifo(&self, topic: &TopicName) -> Policy {
-        older::first_policy(self.node(), topic)
+        fifo_migration::first_policy(self.node(), topic)
     }
 
     /// Answer a home of 0.2.0.

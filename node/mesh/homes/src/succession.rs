@@ -25,9 +25,10 @@ use bruit_wire::TopicName;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
+    fifo_migration,
     home_term::HomeTerms,
     node::{Node, fit, holds_copies, home_near, is_full, is_steward, share_region, storing, with_room},
-    older, votes,
+    votes,
 };
 
 /// The pause between two looks, and after how long to look again although the mesh has not changed.
@@ -63,10 +64,10 @@ pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
         // Read the count before the view, so that no newer view is missed.
         let (shown, view) = (node.mesh.views_shown(), node.mesh.view());
         if !view.has_policies_of(&scanned) {
-            fifo_queues = older::fifo_queues(&view);
+            fifo_queues = fifo_migration::fifo_queues(&view);
         }
         scanned = view;
-        older::reconcile(node, &fifo_queues);
+        fifo_migration::migrate(node, &fifo_queues);
 
         let (view, policies) = (node.mesh.view(), node.broker.policies());
         let homes = || view.homes().filter(|(topic, _)| policies.has_home(topic.as_str()));
@@ -88,7 +89,7 @@ pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
             replace(node, &view, of_others).await;
             hold_own_topics(node);
             forget_deleted(node, &view, &deleted).await;
-            older::inform(node).await;
+            fifo_migration::inform(node).await;
         }
 
         let has_keys = home_terms.tidy();
@@ -229,7 +230,7 @@ pub(crate) async fn hand_over(node: &Node) {
 
     let topics = BTreeSet::from_iter(heirs.iter().map(|(topic, _)| topic.clone()));
     node.begin_terms(heirs).await;
-    older::inform_of(node, |topic, _| topics.contains(topic)).await;
+    fifo_migration::inform_of(node, |topic, _| topics.contains(topic)).await;
 }
 
 /// Create the topics whose home this node is. Replicas take over only for a node of which they have something.
@@ -261,7 +262,7 @@ async fn forget_deleted(node: &Node, view: &View, deleted: &Since<TopicName>) {
     }
     if !changes.is_empty() {
         // First this, or the terms would be read from there again.
-        older::forget(node, &topics).await;
+        fifo_migration::forget(node, &topics).await;
         node.mesh.change_homes(&changes);
     }
 }

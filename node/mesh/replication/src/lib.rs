@@ -18,7 +18,6 @@ mod failover;
 mod frames;
 mod handover;
 mod handshake;
-mod older;
 mod owed;
 pub mod placement;
 mod probes;
@@ -33,6 +32,7 @@ mod stopwatch;
 mod task;
 #[cfg(test)]
 mod tests;
+mod timed_deletions;
 mod waiting;
 
 use std::{

@@ -12,12 +12,11 @@ use bruit_wire::TopicName;
 
 use super::{Closed, Subject, set_depth};
 use crate::{
-    asking, backlogs,
+    asking, backlogs, fifo_migration,
     home_term::HomeTerms,
     keys::answering,
     messages::{Backlogs, BacklogsOf, Clearances, ClearancesOf, Request, Waiting},
     node::Node,
-    older,
 };
 
 type Answers = Vec<(NodeId, Clearances)>;
@@ -73,7 +72,7 @@ impl<'a> Round<'a> {
 
         behind.clear();
         let Some(mut answers) = self.ask(everybody).await else { return Outcome::AwaitsMesh };
-        let Some(of_older) = older::backlogs(node, self.view, &self.question.backlogs).await else {
+        let Some(of_older) = fifo_migration::backlogs(node, self.view, &self.question.backlogs).await else {
             return Outcome::AwaitsMesh;
         };
         answers.extend(of_older.into_iter().map(|(other, backlogs)| (other, backlogs.into())));

@@ -102,7 +102,7 @@ pub(crate) fn fifo_queues(view: &View) -> Vec<TopicName> {
 }
 
 /// Have the notes follow the policy wherever that is ahead.
-pub(crate) fn reconcile(node: &Node, topics: &[TopicName]) {
+pub(crate) fn migrate(node: &Node, topics: &[TopicName]) {
     let view = node.mesh.view();
     let news = |topic: &TopicName| {
         let news =
@@ -117,7 +117,7 @@ pub(crate) fn reconcile(node: &Node, topics: &[TopicName]) {
 
 /// The view, once that is done for one topic.
 pub(crate) fn current_view(node: &Node, topic: &TopicName) -> Arc<View> {
-    reconcile(node, std::slice::from_ref(topic));
+    migrate(node, std::slice::from_ref(topic));
     node.mesh.view()
 }
 
