@@ -11,7 +11,6 @@ use bruit_gossip::{Home, NodeId};
 use bruit_wire::TopicName;
 
 use crate::{
-    fifo_migration::{self, Oldest, OldestTerms},
     home_term::HomeTerms,
     keys::parts,
     messages::{Backlog, Backlogs, Clearances, ClearancesOf, Waiting},
@@ -63,20 +62,6 @@ pub(crate) async fn answer(
         }
     }
     Clearances { backlogs: Backlogs { channels, owners: owners(node) }, of_keys }
-}
-
-/// Answer a home of 0.2.0, which asks about the channels of FIFO queues.
-pub(crate) async fn answer_older(node: &Node, Oldest { topics, asked }: Oldest) -> io::Result<OldestTerms> {
-    let mut reader = Reader { node, asked: &asked, budget: READ_MAX };
-    let mut terms = Vec::with_capacity(topics.len());
-    for topic in &topics {
-        let search = Search {
-            order: node.broker.policies().order(topic.as_str(), fifo_migration::CHANNEL),
-            keys_before: 0,
-        };
-        terms.push(reader.clearance(topic, fifo_migration::CHANNEL, &search).await?.oldest());
-    }
-    Ok(OldestTerms { terms, owners: owners(node) })
 }
 
 /// Reads for one answer.

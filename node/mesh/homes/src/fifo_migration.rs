@@ -1,28 +1,23 @@
-//! Homes as 0.2.0 knows them: only for SQS's FIFO queues, and in the policy `sqs-home` of the queue's channel.
+//! Migrates the homes of SQS's FIFO queues from the policy `sqs-home` of the queue's channel to the notes of the catalogue.
 //!
 //! ```text
 //! NODE TERM                               all messages may be delivered
 //! NODE TERM after OPEN FORMER_NODE ...    only those up to the term OPEN
 //! ```
 //!
-//! If the policy is ahead of the notes, a node of that release has moved the home, and the notes follow. Otherwise the policy is
-//! written to say what the notes do. So whoever sets it back achieves nothing, and a mesh can return to 0.2.0.
+//! A queue that 0.2.0 has stored has its home nowhere else, and a new queue names its first home in the same way. The notes follow
+//! the policy only where that is ahead of them, so a stale one does no harm.
 
 use std::{collections::BTreeSet, fmt::Write, sync::Arc};
 
 use bruit_broker::{Policy, SQS_HOME};
-use bruit_cluster::ask::NORMAL;
-use bruit_gossip::{Capability, Home, HomeChange, NodeId, Term, View};
+use bruit_gossip::{Home, HomeChange, NodeId, Term, View};
 use bruit_wire::{ChannelName, TopicName};
-use serde::{Deserialize, Serialize};
 
-use crate::{
-    messages::{Backlog, Backlogs, BacklogsOf},
-    node::{Node, is_steward, next_term},
-};
+use crate::node::{Node, next_term};
 
 /// The channel that is the FIFO queue of a topic.
-pub(crate) const CHANNEL: &str = "sqs";
+const CHANNEL: &str = "sqs";
 /// Most former homes that fit into the policy.
 const FORMER_MAX: usize = 6;
 /// No home has moved more often. A higher term would leave no room for the next ones.
@@ -67,7 +62,7 @@ impl Text {
     }
 }
 
-/// Whether this is a value of the policy that 0.2.0 could have written.
+/// Whether this is a valid value of the policy.
 pub fn is_home_text(text: &str) -> bool {
     Text::parse(text).is_some()
 }
@@ -121,26 +116,6 @@ pub(crate) fn current_view(node: &Node, topic: &TopicName) -> Arc<View> {
     node.mesh.view()
 }
 
-/// Write the policy wherever it does not say what the notes do, and this node looks after those.
-pub(crate) async fn inform(node: &Node) {
-    let view = node.mesh.view();
-    inform_of(node, |_, home| is_steward(&view, home)).await;
-}
-
-pub(crate) async fn inform_of(node: &Node, is_wanted: impl Fn(&TopicName, &Home) -> bool) {
-    let (view, policies) = (node.mesh.view(), node.broker.policies());
-    let is_queue =
-        |topic: &TopicName| policies.is_fifo(topic.as_str()) && view.knows_channel(topic.as_str(), CHANNEL);
-    let queues = view.homes().filter(|(topic, home)| is_queue(topic) && is_wanted(topic, home));
-    let outdated = queues.filter_map(|(topic, home)| {
-        let stored = stored(&view, topic);
-        let is_ahead = stored.and_then(Text::parse).is_some_and(|text| !text.news(Some(home)).is_empty());
-        text_of(home).filter(|text| !is_ahead && stored != Some(text)).map(|text| policy(topic, text))
-    });
-    // They hold even if they cannot be saved.
-    node.mesh.set_policies(outdated.collect(), "").await;
-}
-
 /// Unset the policy of topics that are gone.
 pub(crate) async fn forget(node: &Node, topics: &[&TopicName]) {
     node.mesh.set_policies(topics.iter().map(|topic| policy(topic, String::new())).collect(), "").await;
@@ -153,56 +128,6 @@ pub(crate) fn first_policy(node: &Node, topic: &TopicName) -> Policy {
     let in_force = home.filter(|_| node.broker.policies().has_home(topic.as_str())).and_then(text_of);
     let number = home.map_or(1, |home| next_term(Some(home), view.me()).number);
     policy(topic, in_force.unwrap_or_else(|| format!("{} {number}", view.me())))
-}
-
-/// Asks which of the unfinished messages that a node stores of FIFO queues are the oldest. It is in postcard, as its answer.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct Oldest {
-    pub(crate) topics: Vec<TopicName>,
-    /// These answer for their own messages, so copies of those do not count.
-    pub(crate) asked: BTreeSet<NodeId>,
-}
-
-impl Oldest {
-    /// Where nodes post it.
-    pub const PATH: &str = "/sqs/oldest";
-}
-
-#[derive(Serialize, Deserialize)]
-pub struct OldestTerms {
-    /// The term of the oldest one, for each topic. `u64::MAX` if there is none.
-    pub(crate) terms: Vec<u64>,
-    /// The nodes of which it has copies.
-    pub(crate) owners: Vec<NodeId>,
-}
-
-/// What the live nodes of 0.2.0 say. They know only of FIFO queues. `None` unless all have answered.
-pub(crate) async fn backlogs(
-    node: &Node,
-    view: &View,
-    question: &BacklogsOf,
-) -> Option<Vec<(NodeId, Backlogs)>> {
-    let is_older =
-        |id| view.serves_itself(id) && view.can(id, Capability::Sqs) && view.lacks(id, Capability::Homes);
-    let peers =
-        Vec::from_iter(view.members().iter().map(|member| member.peer).filter(|peer| is_older(peer.id)));
-    if peers.is_empty() {
-        return Some(Vec::new());
-    }
-    let asked = question.asked.iter().copied().chain(peers.iter().map(|peer| peer.id)).collect();
-    let topics = question.channels.iter().map(|it| it.topic.clone()).collect();
-    let body = postcard::to_vec(&Oldest { topics, asked }).ok()?;
-
-    let read = |(other, answer): (NodeId, Result<(u16, bytes::Bytes), String>)| {
-        let (_, body) = answer.ok().filter(|(status, _)| *status == 200)?;
-        let OldestTerms { terms, owners } = postcard::from_bytes::<Result<_, ()>>(&body).ok()?.ok()?;
-        let backlog = |(it, oldest): (&crate::messages::Waiting, u64)| {
-            Some(Backlog { oldest: if it.channel.as_str() == CHANNEL { oldest } else { u64::MAX }, depth: 0 })
-        };
-        let channels = Vec::from_iter(question.channels.iter().zip(terms).map(backlog));
-        (channels.len() == question.channels.len()).then_some((other, Backlogs { channels, owners }))
-    };
-    node.mesh.post(peers, (Oldest::PATH, &body), NORMAL).await.into_iter().map(read).collect()
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use std::{
 
 use bruit_broker::Refused;
 use bruit_cluster::framed::{Framed, Input, Output, frame_of};
-use bruit_gossip::{Capability, NodeId};
+use bruit_gossip::NodeId;
 use bruit_wire::{TopicName, peer::Purpose};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -237,10 +237,6 @@ fn route(node: &Node, topic: &TopicName) -> Result<Route, String> {
     match term.node {
         other if !view.serves_itself(other) => {
             Err(format!("its home {other} is away, and no replica has taken over{}", votes::hint(node)))
-        }
-        // That release stores what is not sent over SQS wherever it comes in.
-        other if view.lacks(other, Capability::Homes) && node.broker.policies().is_fifo(topic.as_str()) => {
-            Ok(plain)
         }
         _ if home.is_contested() => Err("two nodes have just become its home".to_owned()),
         node => Ok(Route { node, wanted: Wanted::Term(term.number) }),

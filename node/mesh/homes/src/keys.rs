@@ -18,7 +18,7 @@ use std::{
 };
 
 use bruit_broker::{Broker, Dedupe, Deduplication, Gate, HeldKeys, KeyAges, Topic, millis};
-use bruit_gossip::{Capability, NodeId, View};
+use bruit_gossip::{NodeId, View};
 use bruit_replication::drain;
 use bruit_wire::{
     TopicName,
@@ -154,10 +154,7 @@ fn hash(dedupe: &Deduplication, content: Content<'_>) -> Option<KeyHash> {
 pub(crate) fn answering(view: &View) -> BTreeSet<NodeId> {
     // One whose disk has failed would go on reporting what its replica has finished since.
     let members = view.members().iter().map(|member| member.peer.id);
-    members
-        .filter(|node| view.serves_itself(*node) && !view.lacks(*node, Capability::Homes))
-        .chain([view.me()])
-        .collect()
+    members.filter(|node| view.serves_itself(*node)).chain([view.me()]).collect()
 }
 
 /// What a node stores of a topic, by owner, without the copies of nodes that were `asked` themselves.
@@ -287,7 +284,7 @@ async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> 
         };
         // The time until the other nodes have answered too must not make a key younger.
         let answered = Instant::now();
-        let timed = keys.into_iter().zip(times.into_iter().chain(std::iter::repeat(None)));
+        let timed = keys.into_iter().zip(times);
         answer.keys.extend(timed.filter_map(|(Key { hash, place, left_ms }, time)| {
             Some(Told { hash, time, place, until: answered.checked_add(Duration::from_millis(left_ms))? })
         }));
@@ -371,17 +368,6 @@ mod tests {
     #[test]
     fn a_key_ends_early_by_as_much_as_clocks_can_differ_unnoticed() {
         assert!(!is_inherited(&[-58_000, 0]));
-    }
-
-    #[test]
-    fn answers_with_and_without_times_are_read_by_either_release() {
-        type Older = (Vec<Key>, Option<(NodeId, u64)>, u64);
-        let older: Older = (Vec::new(), None, 7);
-        let mut keys: Keys = postcard::from_bytes(&postcard::to_vec(&older).unwrap()).unwrap();
-        assert_eq!((keys.clock_ms, keys.times.len()), (7, 0));
-        keys.times.push(NonZeroU64::new(5));
-        let newer = postcard::to_vec(&keys).unwrap();
-        assert_eq!(postcard::from_bytes::<Older>(&newer).unwrap().2, 7);
     }
 
     #[test]

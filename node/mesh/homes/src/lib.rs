@@ -14,7 +14,7 @@
 //! a home that may have been replaced loses its [`mandate`]. The new home learns the [`keys`] of recent
 //! messages before it takes its [`home_term`]. Older messages stay where they are, so [`gates`] hold a new one back in ordered
 //! channels until those of its key are finished, also in [`replays`].
-//! [`fifo_migration`] keeps nodes of 0.2.0 informed, which know homes only for SQS's FIFO queues.
+//! [`fifo_migration`] reads the homes that SQS's FIFO queues have in a policy.
 //!
 //! **Invariants:**
 //! - The messages of one publisher are stored in the order in which they came. After one has failed, none behind it is sent.
@@ -36,6 +36,7 @@ mod keys;
 mod mandate;
 mod messages;
 mod node;
+mod older;
 mod outcome;
 mod quorum;
 mod replays;
@@ -48,19 +49,18 @@ use std::{sync::Arc, time::Duration};
 use bruit_broker::{Broker, Limits, Policy, Refused};
 use bruit_cluster::{MeshHandle, framed::Framed};
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::{Capability, NodeId};
 use bruit_replication::Replication;
 use bruit_wire::{ChannelName, TopicName, peer::Purpose};
 
 use self::{forward::Lines, home_term::HomeTerms, node::Node};
 
-pub use self::outcome::PublishError;
 pub use self::{
     batch::{Batch, Mode},
-    fifo_migration::{Oldest, OldestTerms, is_home_text},
+    fifo_migration::is_home_text,
     forward::Sequence,
     messages::{HOME_WAIT, Place, Stored},
-    outcome::Forwarded,
+    older::{Oldest, OldestTerms},
+    outcome::{Forwarded, PublishError},
     replays::Replay,
 };
 
@@ -99,7 +99,7 @@ impl Homes {
             }),
         );
 
-        // After an upgrade the gates have to be there before any consumer.
+        // The gates of a stored FIFO queue have to be there before any consumer.
         fifo_migration::migrate(&node, &fifo_migration::fifo_queues(&node.mesh.view()));
         node.env.spawn_until(exit, mandate::tend(Arc::clone(&node), Arc::clone(&home_terms.tenure)));
         node.env.spawn_until(exit, succession::tend(Arc::clone(&home_terms)));
@@ -130,24 +130,9 @@ impl Homes {
         self.lines.is_crowded()
     }
 
-    /// The home of a topic, if that runs 0.2.0. It takes only SQS's sends, and in that release's way.
-    pub fn older_home(&self, topic: &TopicName) -> Option<NodeId> {
-        let view = fifo_migration::current_view(self.node(), topic);
-        let home = view.home(topic.as_str())?.current()?.node;
-        view.lacks(home, Capability::Homes).then_some(home)
-    }
-
-    /// The policy that gives a new FIFO queue its home, on nodes of all releases.
+    /// The policy that gives a new FIFO queue its home.
     pub fn policy_of_fifo(&self, topic: &TopicName) -> Policy {
         fifo_migration::first_policy(self.node(), topic)
-    }
-
-    /// Answer a home of 0.2.0.
-    ///
-    /// # Errors
-    /// The disk cannot be read.
-    pub async fn oldest(&self, question: Oldest) -> std::io::Result<OldestTerms> {
-        backlogs::answer_older(self.node(), question).await
     }
 
     /// Begin a new term for topics that have had a home before, and now get one again. What was published in between is then older.

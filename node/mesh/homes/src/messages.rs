@@ -12,7 +12,7 @@
 //! ```
 //!
 //! No batch is sent before `Ready`. So a node that cannot be reached, or has just stopped, leaves no doubt about any.
-//! The home repeats `Ready` while a batch arrives slowly. Releases up to 0.4.0 ignore that.
+//! The home repeats `Ready` while a batch arrives slowly.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use std::{
 use bruit_broker::Clearance;
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, TopicName, refusal::Refusal};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// How long a publish waits for its topic to have a home, and for that home to answer. A failover takes a few seconds.
 pub const HOME_WAIT: Duration = Duration::from_secs(10);
@@ -34,11 +34,11 @@ pub(crate) enum Request {
         topic: TopicName,
         wanted: Wanted,
     },
-    /// Answered by [`Backlogs`].
+    /// Answered by [`Backlogs`]. This node only answers it: a peer may ask so while it lacks this one's status.
     Backlogs(BacklogsOf),
     /// Answered by [`Keys`].
     Keys(KeysOf),
-    /// Answered by [`Clearances`], by nodes that have that capability.
+    /// Answered by [`Clearances`].
     Clearances(ClearancesOf),
     /// Answered by whether the node agrees to them all, by nodes that have implied homes.
     Vote(Vec<Claim>),
@@ -57,7 +57,7 @@ pub(crate) struct Claim {
 pub(crate) enum Wanted {
     /// The home in this term, or a later one.
     Term(u64),
-    /// The node that appoints the first home. Releases up to 0.4.0 always appoint themselves.
+    /// The node that appoints the first home.
     First,
     /// No home: the topic has ceased to have one. Only a node's own forwarder asks for that.
     Plain,
@@ -67,8 +67,8 @@ pub(crate) enum Wanted {
 pub(crate) enum Answer {
     Ready,
     Stored(Stored),
-    /// The batch is not acknowledged, for this reason. Releases up to 0.5.0 neither send nor read its fields.
-    Refused(String, #[serde(deserialize_with = "appended")] Option<Refusal>),
+    /// The batch is not acknowledged, for this reason.
+    Refused(String, Option<Refusal>),
     /// The home takes nothing more on this link. It says why, unless it is willing to open another one at once.
     Closed(Option<String>),
 }
@@ -138,12 +138,6 @@ pub(crate) struct Clearances {
     pub(crate) of_keys: BTreeMap<usize, Clearance>,
 }
 
-impl From<Backlogs> for Clearances {
-    fn from(backlogs: Backlogs) -> Self {
-        Self { backlogs, of_keys: BTreeMap::new() }
-    }
-}
-
 /// Asks for the keys of the messages that a node stores from before a `term`, as far as `dedupe` remembers them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct KeysOf {
@@ -162,14 +156,8 @@ pub(crate) struct Keys {
     pub(crate) next: Option<(NodeId, u64)>,
     /// The node's wall clock, by which it has told the keys' ages.
     pub(crate) clock_ms: u64,
-    /// The [time](bruit_broker::Dedupe::TIME) of each key's message. Releases up to 0.5.0 send none.
-    #[serde(deserialize_with = "appended")]
+    /// The [time](bruit_broker::Dedupe::TIME) of each key's message.
     pub(crate) times: Vec<Option<NonZeroU64>>,
-}
-
-/// Read a last field, before which the frame of an older node ends.
-fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(rest: D) -> Result<T, D::Error> {
-    T::deserialize(rest).or_else(|_| Ok(T::default()))
 }
 
 #[derive(Debug, Serialize, Deserialize)]

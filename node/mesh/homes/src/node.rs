@@ -11,7 +11,7 @@ use std::{
 use bruit_broker::{Broker, Limits};
 use bruit_cluster::MeshHandle;
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::{Capability, Home, HomeChange, Member, MemberState, NodeId, Term, View};
+use bruit_gossip::{Home, HomeChange, Member, MemberState, NodeId, Term, View};
 use bruit_replication::Replication;
 use bruit_wire::{ChannelName, TopicName};
 use parking_lot::Mutex;
@@ -168,9 +168,9 @@ pub(crate) fn storing(view: &View) -> impl Iterator<Item = &Member> {
     })
 }
 
-/// Those of them that can be the home of any topic.
+/// Their ids. Each can be the home of any topic.
 pub(crate) fn fit(view: &View) -> impl Iterator<Item = NodeId> {
-    storing(view).map(|member| member.peer.id).filter(|node| !view.lacks(*node, Capability::Homes))
+    storing(view).map(|member| member.peer.id)
 }
 
 pub(crate) fn holds_copies(view: &View, node: NodeId) -> bool {
@@ -190,7 +190,7 @@ fn can_store_topic(view: &View, node: NodeId) -> bool {
     holds_copies(view, node) && !is_full(view, node) && !view.is_stopping(node)
 }
 
-/// The node that appoints a topic's first home. It is the same for all releases, and for all nodes that know the same of the members.
+/// The node that appoints a topic's first home. It is the same for all nodes that know the same of the members.
 pub(crate) fn arbiter(view: &View, topic: &TopicName) -> Option<NodeId> {
     view.chosen_for(topic.as_str(), fit(view))
 }
@@ -228,6 +228,6 @@ pub(crate) fn is_region_unknown(view: &View, topic: &TopicName, near: NodeId) ->
 /// Whether this node looks after the notes of a home. That is the home itself, as long as it can.
 pub(crate) fn is_steward(view: &View, home: &Home) -> bool {
     let node = home.current().map(|term| term.node);
-    let able = node.filter(|node| view.serves_itself(*node) && !view.lacks(*node, Capability::Homes));
+    let able = node.filter(|node| view.serves_itself(*node));
     able.or_else(|| fit(view).next()) == Some(view.me())
 }

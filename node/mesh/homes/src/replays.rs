@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bruit_broker::is_dead_letter_channel;
-use bruit_gossip::{Capability, HomeChange};
+use bruit_gossip::HomeChange;
 use bruit_wire::{ChannelName, TopicName};
 
 use crate::node::{Node, Queue};
@@ -24,12 +24,7 @@ impl Replay {
         let has_terms = policies.has_home(topic.as_str()) && policies.term(topic.as_str()) > Some(1);
         let is_ordered = policies.order(topic.as_str(), channel.as_str()).is_some();
         let is_lasting = !channel.is_ephemeral() && !is_dead_letter_channel(channel);
-
-        // An earlier release would not wait itself, and would make all keys wait for one.
-        let view = node.mesh.view();
-        let is_mixed =
-            view.members().iter().any(|it| it.is_live() && view.lacks(it.peer.id, Capability::Clearances));
-        if !has_terms || !is_ordered || !is_lasting || is_mixed {
+        if !has_terms || !is_ordered || !is_lasting {
             return None;
         }
 

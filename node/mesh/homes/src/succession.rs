@@ -12,14 +12,9 @@
 //!
 //! To end the term of another node takes a [vote](votes).
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bruit_broker::Policies;
-use bruit_gossip::{Capability, Home, HomeChange, NodeId, Term, View};
+use bruit_gossip::{Home, HomeChange, NodeId, Term, View};
 use bruit_replication::Extent;
 use bruit_wire::TopicName;
 use tokio::time::{Instant, sleep, timeout};
@@ -71,9 +66,9 @@ pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
 
         let (view, policies) = (node.mesh.view(), node.broker.policies());
         let homes = || view.homes().filter(|(topic, _)| policies.has_home(topic.as_str()));
-        away.note(homes().filter_map(|(topic, home)| {
-            Some(home.current()?.node).filter(|it| !can_be_home(&view, &policies, topic, *it))
-        }));
+        away.note(
+            homes().filter_map(|(_, home)| Some(home.current()?.node).filter(|it| !view.serves_itself(*it))),
+        );
         deleted
             .note(view.homes().map(|(topic, _)| topic).filter(|it| view.was_deleted(it.as_str())).cloned());
         let has_started = node.mesh.has_started();
@@ -89,7 +84,6 @@ pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
             replace(node, &view, of_others).await;
             hold_own_topics(node);
             forget_deleted(node, &view, &deleted).await;
-            fifo_migration::inform(node).await;
         }
 
         let has_keys = home_terms.tidy();
@@ -112,25 +106,16 @@ async fn replace(node: &Arc<Node>, view: &View, mut next: Vec<(TopicName, NodeId
     if next.is_empty() || !votes::may_begin(node, Vec::from_iter(next.iter().map(|(topic, _)| topic))).await {
         return;
     }
-    let (now, policies) = (node.mesh.view(), node.broker.policies());
+    let now = node.mesh.view();
     next.retain(|(topic, _)| {
         let term = current(view, topic).filter(|term| current(&now, topic) == Some(*term));
-        term.is_some_and(|term| !can_be_home(&now, &policies, topic, term.node)) && !node.is_leaving()
+        term.is_some_and(|term| !now.serves_itself(term.node)) && !node.is_leaving()
     });
     node.begin_terms(next).await;
 }
 
 fn current(view: &View, topic: &TopicName) -> Option<Term> {
     view.home(topic.as_str())?.current()
-}
-
-fn can_be_home(view: &View, policies: &Policies, topic: &TopicName, node: NodeId) -> bool {
-    view.serves_itself(node) && !view.lacks(node, needed(policies, topic))
-}
-
-/// 0.2.0 can be the home of a FIFO queue.
-fn needed(policies: &Policies, topic: &TopicName) -> Capability {
-    if policies.is_fifo(topic.as_str()) { Capability::Sqs } else { Capability::Homes }
 }
 
 /// The node that begins the next term, if this node is the one to say so.
@@ -145,8 +130,8 @@ fn successor(
     if current == me {
         return match node.broker.is_draining() {
             // Nothing else would end the term of a node that has no replicas.
-            true if node.replication.replicas().is_empty() => heir(node, view, topic, |_| true),
-            true => replica_as_heir(node, view, topic, Extent::History),
+            true if node.replication.replicas().is_empty() => heir(view, |_| true),
+            true => replica_as_heir(node, view, Extent::History),
             false => {
                 let roomier = is_full(view, me).then(|| {
                     home_near(view, topic, me).or_else(|| view.chosen_for(topic.as_str(), with_room(view)))
@@ -155,7 +140,7 @@ fn successor(
             }
         };
     }
-    if !away.0.contains_key(&current) || can_be_home(view, &node.broker.policies(), topic, current) {
+    if !away.0.contains_key(&current) || view.serves_itself(current) {
         return None;
     }
 
@@ -164,10 +149,11 @@ fn successor(
         return None;
     }
 
-    let needed = needed(&node.broker.policies(), topic);
-    let replicas =
-        view.failover_nodes(current).chain(view.orphaned_replicas(current)).map(|member| member.peer.id);
-    let first_replica = replicas.into_iter().find(|replica| !view.lacks(*replica, needed));
+    let first_replica = view
+        .failover_nodes(current)
+        .chain(view.orphaned_replicas(current))
+        .map(|member| member.peer.id)
+        .next();
     if node.replication.serves(current) {
         return first_replica.is_none_or(|first| first == me).then_some(me);
     }
@@ -188,18 +174,16 @@ fn successor(
 }
 
 /// The node to which this one passes a home, among those that `would_do`.
-fn heir(node: &Node, view: &View, topic: &TopicName, would_do: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
-    let needed = needed(&node.broker.policies(), topic);
+fn heir(view: &View, would_do: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
     let others =
         storing(view).map(|member| member.peer.id).filter(|it| *it != view.me() && !view.is_stopping(*it));
-    let able = others.filter(|it| !view.lacks(*it, needed)).filter(would_do);
     // The publishers are likely to be in this region.
-    able.min_by_key(|other| !share_region(view, view.me(), *other))
+    others.filter(would_do).min_by_key(|other| !share_region(view, view.me(), *other))
 }
 
-fn replica_as_heir(node: &Node, view: &View, topic: &TopicName, extent: Extent) -> Option<NodeId> {
+fn replica_as_heir(node: &Node, view: &View, extent: Extent) -> Option<NodeId> {
     let replicas = node.replication.heirs(extent);
-    heir(node, view, topic, |other| replicas.contains(other))
+    heir(view, |other| replicas.contains(other))
 }
 
 /// Pass this node's homes on before it stops, as far as they have heirs by now. One that never gets any stays, and its publishers
@@ -221,16 +205,10 @@ pub(crate) async fn hand_over(node: &Node) {
     let _turn = node.replication.drain_turn().await;
     let view = node.mesh.view();
     let heirs = Vec::from_iter(own(&view).into_iter().filter_map(|topic| {
-        let heir = replica_as_heir(node, &view, &topic, node.replication.extent_for_next_home(&topic))?;
+        let heir = replica_as_heir(node, &view, node.replication.extent_for_next_home(&topic))?;
         Some((topic, heir))
     }));
-    if heirs.is_empty() {
-        return;
-    }
-
-    let topics = BTreeSet::from_iter(heirs.iter().map(|(topic, _)| topic.clone()));
     node.begin_terms(heirs).await;
-    fifo_migration::inform_of(node, |topic, _| topics.contains(topic)).await;
 }
 
 /// Create the topics whose home this node is. Replicas take over only for a node of which they have something.

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::WhenAlone;
 use bruit_cluster::{ask::NORMAL, fan_out::FanOut};
-use bruit_gossip::{Capability, Home, MemberState, NodeId, View};
+use bruit_gossip::{Home, MemberState, NodeId, View};
 use bruit_wire::TopicName;
 
 use crate::{
@@ -69,7 +69,7 @@ pub(crate) async fn poll(
     is_enough: impl Fn(&BTreeSet<NodeId>) -> bool,
 ) -> BTreeSet<NodeId> {
     let view = node.mesh.view();
-    // An older node cannot be asked, so gossip has to do.
+    // A node without implied homes cannot be asked, so gossip has to do.
     let is_taken_for_granted =
         |it: &NodeId| *it == view.me() || (view.predates_implied_homes(*it) && view.serves_itself(*it));
     let (mut agreed, others): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
@@ -96,11 +96,8 @@ pub(crate) async fn poll(
 /// This node's vote. It objects if the `asker` has missed a term, or would replace a home that is alive and well.
 pub(crate) fn agrees(node: &Node, asker: NodeId, claims: &[Claim]) -> bool {
     let view = node.mesh.view();
-    let is_well = |home| {
-        view.member(home).is_some_and(|it| it.state == MemberState::Alive)
-            && view.serves_itself(home)
-            && !view.lacks(home, Capability::Homes)
-    };
+    let is_well =
+        |home| view.member(home).is_some_and(|it| it.state == MemberState::Alive) && view.serves_itself(home);
     claims.iter().all(|Claim { topic, term }| {
         let known = claim(&view, topic).term;
         let number = |term: Option<(u64, NodeId)>| term.map(|(number, _)| number);

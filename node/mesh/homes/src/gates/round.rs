@@ -7,12 +7,12 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bruit_broker::{Channel, Clearance, Order};
 use bruit_cluster::ask::NORMAL;
-use bruit_gossip::{Capability, HomeChange, NodeId, View};
+use bruit_gossip::{HomeChange, NodeId, View};
 use bruit_wire::TopicName;
 
 use super::{Closed, Subject, set_depth};
 use crate::{
-    asking, backlogs, fifo_migration,
+    asking, backlogs,
     home_term::HomeTerms,
     keys::answering,
     messages::{Backlogs, BacklogsOf, Clearances, ClearancesOf, Request, Waiting},
@@ -71,11 +71,7 @@ impl<'a> Round<'a> {
         }
 
         behind.clear();
-        let Some(mut answers) = self.ask(everybody).await else { return Outcome::AwaitsMesh };
-        let Some(of_older) = fifo_migration::backlogs(node, self.view, &self.question.backlogs).await else {
-            return Outcome::AwaitsMesh;
-        };
-        answers.extend(of_older.into_iter().map(|(other, backlogs)| (other, backlogs.into())));
+        let Some(answers) = self.ask(everybody).await else { return Outcome::AwaitsMesh };
         behind.extend(answers.iter().filter(|(_, it)| self.has_older(&it.backlogs)).map(|(other, _)| *other));
         self.burden(&answers);
 
@@ -95,15 +91,11 @@ impl<'a> Round<'a> {
         let ask_one = |node: Arc<Node>, other| {
             let home_terms = Arc::clone(self.home_terms);
             let question = self.question.clone();
-            let tells_keys = self.view.can(other, Capability::Clearances);
             async move {
                 if other == node.mesh.node_id() {
                     Ok(backlogs::answer(&home_terms, &question).await)
-                } else if tells_keys {
-                    asking::ask(&node, other, &Request::Clearances(question), NORMAL).await
                 } else {
-                    let request = Request::Backlogs(question.backlogs);
-                    asking::ask::<Backlogs>(&node, other, &request, NORMAL).await.map(Clearances::from)
+                    asking::ask(&node, other, &Request::Clearances(question), NORMAL).await
                 }
             }
         };
