@@ -88,7 +88,7 @@ impl World {
         self.run_for(LINGERING + QUIET);
         let is_own = |host: usize| {
             let streams = self.control(host).into_iter().flat_map(|control| control.streams().values());
-            streams.flat_map(|stream| stream.cargo.keys()).all(|owner| *owner == self.hosts[host].id)
+            streams.map(|stream| stream.owner).all(|owner| owner == self.hosts[host].id)
         };
         self.demand((0..self.hosts.len()).all(is_own), || {
             "an owner with nothing left keeps a stream".to_owned()

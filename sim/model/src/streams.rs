@@ -57,8 +57,7 @@ impl World {
         let streams = process.control.streams();
         process.tasks.retain(|id, _| streams.contains_key(id));
         for (id, stream) in streams {
-            let (&owner, &share) = stream.cargo.first_key_value().expect("a stream carries something");
-            let (peer, commits) = (stream.peer, VecDeque::new());
+            let (peer, owner, share, commits) = (stream.peer, stream.owner, stream.share, VecDeque::new());
             process.tasks.entry(*id).or_insert(Task {
                 peer,
                 owner,

@@ -19,7 +19,7 @@ pub use crate::handover::{Leaving, Then};
 
 /// File that exists while the node is being drained.
 const DRAINING: &str = "draining";
-/// Its content once the node has left the mesh for good. Older versions only check that the file exists.
+/// Its content once the node has left the mesh for good.
 const RETIRED: &[u8] = b"retired\n";
 /// How often to look at what is left.
 const LOOK: Duration = Duration::from_millis(500);

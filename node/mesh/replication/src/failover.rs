@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bruit_broker::Policies;
-use bruit_control::{Left, Time};
+use bruit_control::Left;
 use bruit_gossip::{NodeId, View};
 use bruit_wire::TopicKey;
 use tokio::time::{Instant, sleep};
@@ -53,12 +53,12 @@ impl Replication {
         })
     }
 
-    /// Carry out the deletions and orders to empty that an owner has missed, and then serve what is left.
-    pub(super) async fn take_over(self: Arc<Self>, owner: NodeId, silent_since: Time) {
+    /// Carry out the deletions that an owner has missed, and then serve what is left.
+    pub(super) async fn take_over(self: Arc<Self>, owner: NodeId) {
         // The last stream may have staged a release. Topics that are served must not lose their copies.
         drop(self.broker.settled(self.broker.barrier()).await);
         self.broker.note_future_stamps(owner.bits()).await;
-        let view = self.apply_removals(owner, silent_since, &mut Vec::new()).await;
+        let view = self.apply_removals(owner, &mut Vec::new()).await;
         let mut state = self.state.lock();
         if state.control.take_over(owner) {
             self.broker.hold_back(state.control.holds_back());
@@ -115,9 +115,11 @@ impl Replication {
         // What was finished here, or learnt from others, has to reach the copies first.
         drop(self.broker.settled(self.broker.barrier()).await);
         self.broker.note_future_stamps(owner.bits()).await;
+        if self.state.lock().control.silent_since(owner).is_none() {
+            return;
+        }
         // The replica that had the messages may not have served them, and so not have carried out their removal.
-        let Some(silent_since) = self.state.lock().control.silent_since(owner) else { return };
-        let view = self.apply_removals(owner, silent_since, &mut Vec::new()).await;
+        let view = self.apply_removals(owner, &mut Vec::new()).await;
         if self.state.lock().control.take_unloaded(owner) {
             // Messages in flight are delivered again.
             self.broker.step_down(owner.bits());

@@ -6,7 +6,6 @@ use bruit_broker::{Chunk, Refused, Scattered};
 use bruit_cluster::{RecvHalf, SendHalf};
 use bruit_control::End;
 use bruit_wire::{
-    peer::SIDECAR,
     replication::{Frame, STOPPING},
     trunk::DATA_MAX,
 };
@@ -19,7 +18,7 @@ const RECORDS_MAX: u32 = 512 * 1024 * 1024;
 
 /// How long a frame has to be on its way before that is worth telling.
 const ARRIVING: Duration = Duration::from_millis(50);
-/// The mark by which a replica says that bytes are arriving. Servers count from 1, so it confirms nothing in any release.
+/// The mark by which a replica says that bytes are arriving. Servers count from 1, so it confirms nothing.
 pub(super) const RECEIVING: u64 = 0;
 
 /// What has come.
@@ -94,7 +93,7 @@ pub(super) async fn put(send: &mut SendHalf, frames: &[Frame]) -> io::Result<()>
     send.write(encode(frames)).await
 }
 
-/// Send records, and a mark behind them. A node that knows no headers gets the messages without them.
+/// Send records, and a mark behind them.
 ///
 /// # Errors
 /// The stream has ended.
@@ -105,10 +104,7 @@ pub(super) async fn put_records(
 ) -> io::Result<()> {
     let (mut pieces, mut waiting) = (Vec::<Bytes>::new(), 0);
     for chunk in chunks {
-        let mut chunk: Scattered = chunk.into();
-        if send.version() < SIDECAR {
-            chunk = chunk.joined().without_headers().into();
-        }
+        let chunk: Scattered = chunk.into();
         // A large chunk ends its write, so that the next one arrives in one piece too.
         if waiting >= DATA_MAX as usize {
             send.write_pieces(std::mem::take(&mut pieces)).await?;
@@ -172,9 +168,6 @@ impl From<Refused> for Ended {
     }
 }
 
-/// Why a replica cuts a stream. Earlier releases send this as a refusal.
-pub(super) const CUT: &str = "the server is gone, or has opened another stream";
-
 impl Ended {
     pub(super) const fn kind(&self) -> End {
         match self {
@@ -184,11 +177,6 @@ impl Ended {
             Self::Lost(_) => End::Lost,
             Self::Unstored(_) => End::Unstored,
         }
-    }
-
-    /// What a replica's refusal means: `usually`, unless the replica has only cut the stream.
-    pub(super) fn by_refusal(why: String, usually: fn(String) -> Self) -> Self {
-        if why == CUT { Self::Lost(io::Error::other(why)) } else { usually(why) }
     }
 }
 

@@ -10,9 +10,9 @@ use std::{
 };
 
 use bruit_broker::Topic;
-use bruit_control::{Safety, Share};
+use bruit_control::Safety;
 use bruit_env::BoxFut;
-use bruit_gossip::{Capability, NodeId, Peer};
+use bruit_gossip::{NodeId, Peer};
 use serde::Serialize;
 use tokio::{sync::MutexGuard, time::sleep};
 
@@ -299,11 +299,9 @@ impl Replication {
             return;
         }
 
-        let (view, state) = (self.mesh.view(), self.state.lock());
-        let mut replicas = state.outbound.values().map(|(task, _)| task).filter(|task| {
-            task.route.shares.get(&owner) == Some(&Share::Full)
-                && !view.lacks(task.route.peer.id, Capability::ReadBack)
-        });
+        let state = self.state.lock();
+        let mut replicas =
+            state.outbound.values().map(|(task, _)| task).filter(|task| task.route.has_all_of(owner));
         if !replicas.all(|task| task.has_read_back()) {
             awaited.add_unread(needed, "their only replica to read its copies back");
         }
@@ -356,7 +354,7 @@ impl Replication {
         if is_irreplaceable {
             return;
         }
-        // An earlier release that has copies may ignore what this node sends. The two have to merge first.
+        // Another node with copies may have messages that this one lacks, or serve them itself. The two have to merge first.
         let safety = served.clone().filter(|safety| !safety.has_rivals).unwrap_or_default();
 
         for key in self.broker.replicas_of(owner.bits()) {

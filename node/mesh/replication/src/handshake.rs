@@ -31,10 +31,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Greeting {
     /// By the keys that this node uses.
     pub(super) topics: BTreeMap<TopicKey, Description>,
-    /// False for releases that drop a message as soon as it is finished.
-    pub(super) retains_history: bool,
-    /// False for releases that cannot be asked which unfinished messages they have.
-    pub(super) is_current: bool,
     /// Whether it has no room for more messages.
     pub(super) is_out_of_room: bool,
     /// Whether it has told the copies here of a replay.
@@ -49,7 +45,7 @@ impl Replication {
         frames: &mut Frames,
     ) -> Result<Greeting, Ended> {
         // An earlier stream may have been dropped in the middle of a fetch.
-        self.reload_all(task).await;
+        self.reload(task.route.owner).await;
         let mut greeting = self.learn(task, frames).await?;
 
         let missing = self.missing(&mut greeting).await;
@@ -64,23 +60,17 @@ impl Replication {
             }
         }
         if !missing.0.is_empty() || greeting.has_new_replays {
-            self.reload_all(task).await;
+            self.reload(task.route.owner).await;
             self.merge(&greeting).await?;
         }
 
-        if task.route.owners.contains(&self.mesh.node_id())
+        if task.route.owner == self.mesh.node_id()
             && let Some(merged) = &mut self.state.lock().merged
         {
             merged.insert(task.route.peer.id);
         }
         self.progressed(task.id, Progress::Heard);
         Ok(greeting)
-    }
-
-    async fn reload_all(&self, task: &Task) {
-        for owner in &task.route.owners {
-            self.reload(*owner).await;
-        }
     }
 
     /// The key under which this node has what a replica calls `key`.
@@ -92,13 +82,10 @@ impl Replication {
         let (mut greeting, mut chunks, mut is_whole) = (Greeting::default(), Vec::new(), false);
         while !is_whole {
             match self.next(frames).await? {
-                Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Refused)),
+                Received::Frame(Frame::Refuse(why)) => return Err(Ended::Refused(why)),
                 Received::Frame(Frame::Decline) => return Err(Ended::Declined),
                 Received::Frame(Frame::Mark(_)) => is_whole = true,
-                Received::Frame(Frame::Welcome { is_full }) => {
-                    (greeting.is_current, greeting.is_out_of_room) = (true, is_full)
-                }
-                Received::Frame(Frame::Room(_)) => greeting.retains_history = true,
+                Received::Frame(Frame::Welcome { is_full }) => greeting.is_out_of_room = is_full,
                 Received::Records(chunk) => chunks.push(chunk),
                 Received::Frame(_) | Received::Stopping => {}
             }
@@ -107,7 +94,7 @@ impl Replication {
         for chunk in &chunks {
             for (key, theirs) in Description::parse(chunk) {
                 self.broker.pass_change(theirs.last_change);
-                if key.owner().is_some_and(|owner| task.route.owners.contains(&NodeId::new(owner))) {
+                if key.owner() == Some(task.route.owner.bits()) {
                     greeting.topics.insert(self.local_key(key), theirs);
                 }
             }
@@ -129,13 +116,13 @@ impl Replication {
         };
         let mut tickets = BTreeSet::new();
         // Parsing this node's own topics once more would yield nothing.
-        if task.route.owners == [view.me()] {
+        if task.route.owner == view.me() {
             chunks.clear();
         }
         for chunk in &chunks {
             yield_after(chunk).await;
             let Some(news) = self.broker.replica_news(chunk, is_wanted) else { continue };
-            check(&news, &task.route.owners, &BTreeSet::new()).map_err(io::Error::other)?;
+            check(&news, &[task.route.owner], &BTreeSet::new()).map_err(io::Error::other)?;
             let replayed = BTreeSet::from_iter(Broker::owners_with_new_replays(&news).map(NodeId::new));
             greeting.has_new_replays |= !replayed.is_empty();
             tickets.insert(match replayed.is_empty() {
@@ -243,10 +230,10 @@ impl Replication {
             let chunk = match self.next(frames).await? {
                 Received::Records(chunk) => chunk,
                 Received::Frame(Frame::Mark(_)) => return Ok(self.settled(tickets).await?),
-                Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Failed)),
+                Received::Frame(Frame::Refuse(why)) => return Err(Ended::Failed(why)),
                 Received::Frame(_) | Received::Stopping => continue,
             };
-            check(&chunk, &task.route.owners, &BTreeSet::new()).map_err(io::Error::other)?;
+            check(&chunk, &[task.route.owner], &BTreeSet::new()).map_err(io::Error::other)?;
             self.broker.wait_for_room().await;
             let key = chunk.walk().next().and_then(|record| TopicKey::parse_replica(record.topic()));
             let Some(key) = key.map(|key| self.local_key(key)) else { continue };

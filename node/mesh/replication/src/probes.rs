@@ -11,7 +11,7 @@ use bruit_cluster::{
     fan_out::FanOut,
     pacing::Delay,
 };
-use bruit_control::{Share, latency::Probe};
+use bruit_control::latency::Probe;
 use bruit_gossip::NodeId;
 use bruit_wire::peer::Purpose;
 use serde::Deserialize;
@@ -73,7 +73,7 @@ impl Replication {
     fn tasks_of_own_replicas(&self) -> Vec<Arc<Task>> {
         let (me, state) = (self.mesh.node_id(), self.state.lock());
         let tasks = state.outbound.values().map(|(task, _)| task);
-        tasks.filter(|task| task.route.shares.get(&me) == Some(&Share::Full)).cloned().collect()
+        tasks.filter(|task| task.route.has_all_of(me)).cloned().collect()
     }
 
     async fn compare_nodes(&self, nodes: &[NodeId]) {

@@ -35,7 +35,7 @@ use super::{
     check::check,
     extra_time::yield_after,
     failover::Ending,
-    frames::{CUT, Frames, Pieces, RECEIVING, Received, STATE_PIECE, put, put_records},
+    frames::{Frames, Pieces, RECEIVING, Received, STATE_PIECE, put, put_records},
 };
 
 /// How long the server may take for each of its parts of the handshake. It may be overloaded while this node is not, and would
@@ -51,6 +51,8 @@ const ASKED_MAX: usize = 1 << 20;
 const ASKED_INLINE_MAX: usize = 500;
 /// How often a replica without room looks whether there is some again.
 const ROOM_LOOK: Duration = Duration::from_secs(2);
+/// Why a replica cuts a stream. That is no refusal, so the server is not told.
+const CUT: &str = "the server is gone, or has opened another stream";
 /// Why a replica takes no more messages.
 const NO_ROOM: &str = "its disk is nearly full: it keeps copies only above twice --min-free-disk";
 
@@ -60,10 +62,8 @@ struct Receiver {
     server: NodeId,
     /// The owners whose messages this node takes from the server.
     owners: Vec<NodeId>,
-    /// The others that an earlier release sends on the same stream.
+    /// The others that it sends on the same stream: see [`Offer::owners`].
     left_out: Arc<BTreeSet<u64>>,
-    /// Whether the server knows the frames that earlier releases do not.
-    is_current: bool,
     /// Whether the server was told to send no messages.
     is_out_of_room: bool,
     send: tokio::sync::Mutex<SendHalf>,
@@ -96,8 +96,8 @@ pub(super) async fn serve(
     let BulkStream { mut send, recv, .. } = stream;
     let mut frames = Frames::new(recv);
     let opened = replication.within(HANDSHAKE, frames.next()).await?;
-    let (offer, is_current) = offer_of(from, opened)?;
-    let is_out_of_room = match replication.admit(&offer, is_current).await {
+    let offer = offer_of(from, opened)?;
+    let is_out_of_room = match replication.admit(&offer).await {
         Ok(is_out_of_room) => is_out_of_room,
         Err(why) => return put(&mut send, &[Frame::Refuse(why.to_owned())]).await,
     };
@@ -120,7 +120,6 @@ pub(super) async fn serve(
         server: from,
         owners,
         left_out: Arc::new(left_out),
-        is_current,
         is_out_of_room,
         send: send.into(),
         owed: Mutex::default(),
@@ -154,18 +153,18 @@ pub(super) async fn serve(
     outcome
 }
 
-/// Read a stream's first frame. Return also whether the server is current.
-fn offer_of(server: NodeId, first: Received) -> io::Result<(Offer, bool)> {
+/// Read a stream's first frame.
+fn offer_of(server: NodeId, first: Received) -> io::Result<Offer> {
     match first {
-        Received::Frame(Frame::Open { generation, owners, is_current }) => {
+        Received::Frame(Frame::Open { generation, owners, .. }) => {
             let owners: Vec<NodeId> = owners.into_iter().map(NodeId::new).collect();
             if owners.first() != Some(&server) {
                 return Err(io::Error::other("it speaks for another node"));
             }
-            Ok((Offer { server, generation, owners }, is_current))
+            Ok(Offer { server, generation, owners })
         }
         Received::Frame(Frame::OpenFor { generation, owner }) => {
-            Ok((Offer { server, generation, owners: vec![NodeId::new(owner)] }, true))
+            Ok(Offer { server, generation, owners: vec![NodeId::new(owner)] })
         }
         _ => Err(io::ErrorKind::InvalidData.into()),
     }
@@ -220,9 +219,7 @@ impl Receiver {
     /// Stop serving the owners' messages, and say what this node has of them.
     async fn greet(&self, endings: Vec<Ending<'_>>) -> io::Result<()> {
         let Self { replication, owners, send, .. } = self;
-        if self.is_current {
-            put(&mut *send.lock().await, &[Frame::Welcome { is_full: self.is_out_of_room }]).await?;
-        }
+        put(&mut *send.lock().await, &[Frame::Welcome { is_full: self.is_out_of_room }]).await?;
         for ending in endings {
             ending.yield_to(self.server).await;
         }
@@ -381,15 +378,15 @@ impl Receiver {
     async fn answer_audit(self: Arc<Self>, asked: BTreeSet<TopicKey>) -> io::Result<()> {
         self.written().await?;
         let broker = &self.replication.broker;
-        if self.is_current {
-            let synced = asked
-                .into_iter()
-                .filter_map(|key| broker.replica_present(&key).map(|present| (key, present)));
-            let synced = Inventory(synced.collect()).encode();
-            let mut send = self.send.lock().await;
-            put_records(&mut send, [synced], None).await?;
-            put(&mut send, &[Frame::Listed]).await?;
-        }
+        let synced =
+            asked.into_iter().filter_map(|key| broker.replica_present(&key).map(|present| (key, present)));
+        let synced = Inventory(synced.collect()).encode();
+        let mut send = self.send.lock().await;
+        put_records(&mut send, [synced], None).await?;
+        put(&mut send, &[Frame::Listed]).await?;
+        // Confirmations need not wait for the disk to tell its room.
+        drop(send);
+
         let room = broker.room_for_history().await;
         let inventory = broker.history_inventory(self.owners.iter().map(|owner| owner.bits()));
         let mut send = self.send.lock().await;
@@ -468,7 +465,7 @@ impl Replication {
     ///
     /// # Errors
     /// Why it keeps no copies for this server.
-    async fn admit(&self, offer: &Offer, is_current: bool) -> Result<bool, &'static str> {
+    async fn admit(&self, offer: &Offer) -> Result<bool, &'static str> {
         if !self.broker.commits().outbox.config().hold {
             return Err("it keeps no copies (--hold-copies=false)");
         }
@@ -480,7 +477,7 @@ impl Replication {
         if self.room_for_copies().await > 0 {
             return Ok(false);
         }
-        if is_current && has_copies() { Ok(true) } else { Err(NO_ROOM) }
+        if has_copies() { Ok(true) } else { Err(NO_ROOM) }
     }
 
     /// Have the control answer an offer. If it is taken, return the stream's owners, and what tells it to end.

@@ -159,13 +159,12 @@ impl Replication {
     fn replicas_that(&self, are_extra: bool) -> Vec<ReplicaReport> {
         let (view, control) = (self.mesh.view(), &self.state.lock().control);
         let streams = control.streams().values();
-        let own = streams.filter(|it| {
-            it.cargo.get(&view.me()).is_some_and(|it| matches!(it, Share::Extra(_)) == are_extra)
-        });
+        let own =
+            streams.filter(|it| it.owner == view.me() && matches!(it.share, Share::Extra(_)) == are_extra);
         let reports = own.map(|stream| ReplicaReport {
             node: stream.peer.id,
             host: host(&view, stream.peer.id),
-            complete: control.is_complete(view.me(), stream),
+            complete: control.is_complete(stream),
         });
         let mut reports: Vec<ReplicaReport> = reports.collect();
         reports.sort_by_key(|report| report.node);

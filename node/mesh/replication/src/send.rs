@@ -94,14 +94,15 @@ struct Sender {
 /// The node refuses to be a replica, or the stream broke.
 pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Result<(), Ended> {
     let (route, me) = (&task.route, replication.mesh.node_id());
-    if route.shares.contains_key(&me) {
+    let is_own = route.owner == me;
+    if is_own {
         // First this, so that the replica is asked after a restart.
         let noted = replication.save_holders(Some(route.peer.id)).await;
         noted.map_err(|error| Ended::Failed(format!("cannot note who keeps copies: {error}")))?;
     }
 
     // Publishers must not wait in line behind failovers. The search for their replica backs off by itself.
-    let is_urgent = route.shares.get(&me) == Some(&Share::Full) && replication.time_for_overload().is_zero();
+    let is_urgent = route.has_all_of(me) && replication.time_for_overload().is_zero();
     let turn = if is_urgent { None } else { Some(replication.mesh.turn(Work::Replica, &route.peer).await) };
     let opened = open(replication, task).await;
     // A refusal may concern only this owner, and must not delay the streams of others.
@@ -110,8 +111,7 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
     }
     let (send, frames, greeting) = opened?;
 
-    let served = route.owners.iter().filter(|owner| **owner != me).map(|owner| owner.bits()).collect();
-    let cargo = Cargo { own: route.shares.contains_key(&me), served };
+    let cargo = Cargo { own: is_own, served: Vec::from_iter((!is_own).then_some(route.owner.bits())) };
     let woken = replication.broker.commits().outbox.join(task.id.0, cargo);
     // The batch that is being written now may miss the outbox. Once it is settled, the topics have it.
     drop(replication.broker.settled(replication.broker.barrier()).await);
@@ -141,11 +141,7 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
 /// Open the stream, and learn what the replica knows.
 async fn open(replication: &Replication, task: &Task) -> Result<(SendHalf, Frames, Greeting), Ended> {
     let (route, me) = (&task.route, replication.mesh.node_id());
-    let opened = replication.mesh.open_bulk(&route.peer, Purpose::Copy).await;
-    let BulkStream { mut send, recv, .. } = opened.map_err(|error| match error.kind() {
-        io::ErrorKind::Unsupported => Ended::Refused("it runs a version that keeps no copies".to_owned()),
-        _ => Ended::Lost(error),
-    })?;
+    let BulkStream { mut send, recv, .. } = replication.mesh.open_bulk(&route.peer, Purpose::Copy).await?;
     put(&mut send, &[route.opening(me, generation(&replication.mesh.view()))]).await?;
     let mut frames = Frames::new(recv);
     let greeting = replication.handshake(task, &mut send, &mut frames).await?;
@@ -190,7 +186,7 @@ impl Sender {
                         }
                     }
                 }
-                Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Failed)),
+                Received::Frame(Frame::Refuse(why)) => return Err(Ended::Failed(why)),
                 Received::Stopping => {
                     self.replication.state.lock().control.note_stopping(self.task.route.peer);
                     self.replication.woken.notify_one();
@@ -208,6 +204,8 @@ impl Sender {
         answers: mpsc::Receiver<Answer>,
     ) -> io::Result<()> {
         self.describe(&greeting).await?;
+        // It lists every retry and dead letter, and would stay for as long as the stream.
+        drop(greeting);
         self.replication.progressed(self.task.id, Progress::Described);
         let Peer { id, gossip, .. } = self.task.route.peer;
         if self.share_of(None).is_some_and(|share| share != Share::Progress) {
@@ -219,7 +217,7 @@ impl Sender {
         select! {
             biased;
             ended = self.replication.env.spawn.run(Arc::clone(self).send_commits(woken)) => ended?,
-            ended = self.keep_comparing(greeting, answers) => ended,
+            ended = self.keep_comparing(answers) => ended,
             ended = self.read_back_on_request() => ended,
             ended = self.announce_leaving() => ended,
             ended = self.relieve() => ended,
@@ -252,7 +250,7 @@ impl Sender {
         let replication = &self.replication;
         loop {
             self.leaving.notified().await;
-            replication.read_back(&self.task.route.owners).await;
+            replication.read_back(&[self.task.route.owner]).await;
             if replication.state.lock().control.streams().contains_key(&self.task.id) {
                 put(&mut *self.stream.lock().await, &[Frame::Intact]).await?;
             }
@@ -285,8 +283,7 @@ impl Sender {
         if !orders.is_released {
             return vec![Frame::Holders(orders.holders.iter().map(|node| node.bits()).collect())];
         }
-        let released = self.task.route.owners.iter().map(|owner| Frame::Release(owner.bits()));
-        released.chain([Frame::Mark(self.mark(Milestone::Released))]).collect()
+        vec![Frame::Release(self.task.route.owner.bits()), Frame::Mark(self.mark(Milestone::Released))]
     }
 
     /// Lock the stream, and send the commits that are waiting. Publishers wait for those, so they always go first.
@@ -294,7 +291,7 @@ impl Sender {
         let (outbox, id) = (&self.replication.broker.commits().outbox, self.task.id.0);
         let mut stream = self.stream.lock().await;
         while let Some(Parcel { number, mut chunks }) = outbox.take(id).map_err(io::Error::other)? {
-            if self.is_out_of_room || self.task.route.shares.values().any(|share| *share != Share::Full) {
+            if self.is_out_of_room || self.task.route.share != Share::Full {
                 let carried =
                     chunks.iter().filter_map(|chunk| chunk.joined().filtered(|record| self.is_sent(record)));
                 chunks = carried.map(Into::into).collect();
@@ -339,7 +336,7 @@ impl Sender {
         // Reserve the numbers first, so that later changes get higher ones.
         let states =
             self.topics().filter_map(|topic| broker.describe(&topic, broker.reserve_changes(), self.stamp));
-        for chunk in states.chain(self.tombstones().take_while(|_| greeting.is_current)) {
+        for chunk in states.chain(self.tombstones()) {
             yield_after(&chunk).await;
             pieces.add(chunk);
             if pieces.size > STATE_PIECE {
@@ -353,7 +350,7 @@ impl Sender {
     /// outlive this node, and have to tell one that returns with old copies.
     fn tombstones(&self) -> impl Iterator<Item = Chunk> + '_ {
         let broker = &self.replication.broker;
-        let keys = self.task.route.owners.iter().flat_map(|owner| broker.replicas_of(owner.bits()));
+        let keys = broker.replicas_of(self.task.route.owner.bits());
         let empty = keys.filter(|key| {
             self.share_of(key.owner()) == Some(Share::Full)
                 && broker.topic_here(key.as_str()).is_none()
@@ -368,15 +365,15 @@ impl Sender {
     fn topics(&self) -> impl Iterator<Item = Arc<Topic>> + '_ {
         let broker = &self.replication.broker;
         let own = self.share_of(None).into_iter().flat_map(|_| broker.topics());
-        let served = self.task.route.owners.iter().flat_map(|owner| broker.served_for(owner.bits()));
+        let served = broker.served_for(self.task.route.owner.bits());
         own.filter(|topic| topic.is_replicated()).chain(served).filter(|topic| self.carries(topic.key()))
     }
 
     /// How much the replica gets of an owner; `None` is this node.
     fn share_of(&self, owner: Option<u64>) -> Option<Share> {
-        let share =
-            self.task.route.shares.get(&owner.map_or(self.replication.mesh.node_id(), NodeId::new))?;
-        Some(if self.is_out_of_room { Share::Progress } else { *share })
+        let route = &self.task.route;
+        let is_carried = owner.map_or(self.replication.mesh.node_id(), NodeId::new) == route.owner;
+        is_carried.then_some(if self.is_out_of_room { Share::Progress } else { route.share })
     }
 
     /// Whether the replica should have a topic at all.

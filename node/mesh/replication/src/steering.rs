@@ -254,7 +254,6 @@ impl Replication {
             has_settled: self.mesh.has_settled(),
             has_left: self.mesh.has_left(),
             has_failed,
-            has_headers: self.broker.has_headers(),
             homes: if control.is_stopping() {
                 self.homes(view).into_keys().collect()
             } else {
@@ -293,13 +292,12 @@ impl Replication {
 
         for (id, stream) in control.streams() {
             let (task, _) = outbound.entry(*id).or_insert_with(|| self.open(*id, stream));
-            let holders =
-                task.route.owners.first().map(|owner| control.full_replicas(*owner)).unwrap_or_default();
+            let holders = control.full_replicas(stream.owner);
             let orders = Orders { holders, is_released: stream.standing == ReleaseState::Released };
             if std::mem::replace(&mut *task.orders.lock(), orders.clone()) != orders {
                 outbox.wake(id.0);
             }
-            let gets_no_messages = stream.cargo.values().all(|share| *share == Share::Progress);
+            let gets_no_messages = stream.share == Share::Progress;
             task.is_sidelined.store(gets_no_messages && control.is_line_full(), Ordering::Relaxed);
             if !self.broker.is_draining() {
                 *task.read_back.lock() = ReadBack::Unasked;
@@ -311,7 +309,7 @@ impl Replication {
     }
 
     fn open(self: &Arc<Self>, id: StreamId, stream: &Stream) -> (Arc<Task>, Exit) {
-        let task = Arc::new(Task::new(id, Route::of(stream, self.mesh.node_id())));
+        let task = Arc::new(Task::new(id, Route::of(stream)));
         let ((stop, stopped), replication, running) = (exit::channel(), Arc::clone(self), Arc::clone(&task));
         let opened = self.clock.moment();
         self.env.background.spawn(Box::pin(async move {
@@ -375,16 +373,16 @@ impl Replication {
     }
 
     fn steer_takeovers(self: &Arc<Self>, State { control, takeovers, .. }: &mut State) {
-        let awaited = control.awaiting_takeover().map(|(owner, since)| ((owner, false), since));
-        let due = control.taking_over().map(|(owner, since)| ((owner, true), since));
-        let wanted: BTreeMap<_, _> = awaited.chain(due).collect();
-        takeovers.retain(|key, _| wanted.contains_key(key));
-        for ((owner, is_due), silent_since) in wanted {
+        let awaited = control.awaiting_takeover().map(|owner| (owner, false));
+        let due = control.taking_over().map(|owner| (owner, true));
+        let wanted: BTreeSet<_> = awaited.chain(due).collect();
+        takeovers.retain(|key, _| wanted.contains(key));
+        for (owner, is_due) in wanted {
             takeovers.entry((owner, is_due)).or_insert_with(|| {
                 let ((stop, stopped), replication) = (exit::channel(), Arc::clone(self));
                 match is_due {
-                    false => self.env.spawn_until(&stopped, replication.follow_removals(owner, silent_since)),
-                    true => self.env.spawn_until(&stopped, replication.take_over(owner, silent_since)),
+                    false => self.env.spawn_until(&stopped, replication.follow_removals(owner)),
+                    true => self.env.spawn_until(&stopped, replication.take_over(owner)),
                 }
                 stop
             });

@@ -1,9 +1,6 @@
 //! What the steering and the sending end of a stream both know of it.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicBool, AtomicU64},
-};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use bruit_cluster::MeshHandle;
 use bruit_control::{Share, Stream, StreamId};
@@ -43,15 +40,14 @@ pub(super) enum ReadBack {
 /// Where a stream goes, and what it carries.
 pub(super) struct Route {
     pub(super) peer: Peer,
-    /// This node first, if it is among them.
-    pub(super) owners: Vec<NodeId>,
-    pub(super) shares: BTreeMap<NodeId, Share>,
+    pub(super) owner: NodeId,
+    pub(super) share: Share,
 }
 
 /// What the replica has to be told between two commits.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct Orders {
-    /// All full replicas of the stream's first owner.
+    /// All full replicas of the stream's owner.
     pub(super) holders: Vec<NodeId>,
     pub(super) is_released: bool,
 }
@@ -75,27 +71,25 @@ impl Task {
 }
 
 impl Route {
-    pub(super) fn of(stream: &Stream, me: NodeId) -> Self {
-        let mut owners: Vec<NodeId> = stream.cargo.keys().copied().collect();
-        owners.sort_by_key(|owner| *owner != me);
-        Self { peer: stream.peer, owners, shares: stream.cargo.clone() }
+    pub(super) const fn of(stream: &Stream) -> Self {
+        Self { peer: stream.peer, owner: stream.owner, share: stream.share }
+    }
+
+    /// Whether the replica gets all messages of this owner.
+    pub(super) fn has_all_of(&self, owner: NodeId) -> bool {
+        self.owner == owner && self.share == Share::Full
     }
 
     /// Whose copies these are, for the log.
     pub(super) fn whom(&self, mesh: &MeshHandle) -> String {
-        self.owners
-            .first()
-            .filter(|owner| **owner != mesh.node_id())
-            .map_or_else(|| "this node".to_owned(), |owner| mesh.label(*owner))
+        if self.owner == mesh.node_id() { "this node".to_owned() } else { mesh.label(self.owner) }
     }
 
     pub(super) fn opening(&self, me: NodeId, generation: u64) -> Frame {
-        match self.owners[..] {
-            [owner] if owner != me => Frame::OpenFor { generation, owner: owner.bits() },
-            _ => {
-                let owners = self.owners.iter().map(|owner| owner.bits()).collect();
-                Frame::Open { generation, owners, is_current: true }
-            }
+        if self.owner == me {
+            Frame::Open { generation, owners: vec![me.bits()], is_current: true }
+        } else {
+            Frame::OpenFor { generation, owner: self.owner.bits() }
         }
     }
 }

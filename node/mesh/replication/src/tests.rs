@@ -95,14 +95,16 @@ impl Host {
 
     async fn replicate(&self) -> Arc<Replication> {
         let Self { config, env, broker, mesh, exiting, .. } = self;
-        Replication::start(config, env, broker, mesh, exiting.clone()).await.unwrap()
+        Replication::start_with(config, &Default::default(), env, broker, mesh, exiting.clone())
+            .await
+            .unwrap()
     }
 
     /// Open a stream as an owner does.
     async fn open(&self, replica: &Self) -> (SendHalf, Frames) {
         let peer = self.mesh.view().member(replica.mesh.node_id()).unwrap().peer;
         let BulkStream { mut send, recv, .. } = self.mesh.open_bulk(&peer, Purpose::Copy).await.unwrap();
-        let open = Frame::Open { generation: 1, owners: vec![self.mesh.node_id().bits()], is_current: false };
+        let open = Frame::Open { generation: 1, owners: vec![self.mesh.node_id().bits()], is_current: true };
         put(&mut send, &[open]).await.unwrap();
         (send, Frames::new(recv))
     }
@@ -132,14 +134,12 @@ async fn a_replica_that_cuts_a_stream_does_not_refuse_it() {
 }
 
 #[tokio::test]
-async fn an_earlier_release_that_cuts_a_handshake_is_asked_again() {
+async fn a_replica_that_cuts_a_handshake_is_asked_again() {
     let (owner, replica) = Host::pair(env()).await;
     let (opened, mut streams) = mpsc::unbounded_channel();
     replica.mesh.serve_bulk(Purpose::Copy, Arc::new(move |_, stream| drop(opened.send(stream))));
     let replication = owner.replicate().await;
-    let mut first = streams.recv().await.unwrap();
-    let cut = Frame::Refuse("the server is gone, or has opened another stream".to_owned());
-    put(&mut first.send, &[cut]).await.unwrap();
+    drop(streams.recv().await.unwrap());
     assert!(timeout(PATIENCE, streams.recv()).await.is_ok(), "the replica is passed over");
     assert!(replication.state.lock().control.own_holders().contains(&replica.mesh.node_id()));
 }

@@ -67,7 +67,7 @@ impl Control {
         // The stand-in of a replica that is away is no slower than the next one would be.
         let places = &self.lanes[&me].places;
         let is_in_place = |it: &Stream| {
-            places.has(it.peer.id) && it.cargo[&me] == Share::Full && it.is_described() && !it.is_stuck(now)
+            places.has(it.peer.id) && it.share == Share::Full && it.is_described() && !it.is_stuck(now)
         };
         let has_vacancy = self.streams_of(me).filter(|(_, it)| is_in_place(it)).count() < self.wanted(me);
 
@@ -80,7 +80,7 @@ impl Control {
 
     fn judge_line(&mut self) {
         let (me, now) = (self.facts.me, self.facts.now);
-        let own = || self.streams_of(me).map(|(_, it)| it).filter(|it| it.cargo[&me] == Share::Full);
+        let own = || self.streams_of(me).map(|(_, it)| it).filter(|it| it.share == Share::Full);
         let has_place = |stream: &Stream| self.lane(me).places.has(stream.peer.id);
         // One that has not answered may be down, which says nothing about the line.
         let begins_slowly = |stream: &Stream| {

@@ -32,7 +32,7 @@ impl Control {
     /// The largest [allowance](Self::allowance) of the replicas for which this node's clients may be waiting.
     pub fn clients_allowance(&self) -> Duration {
         let me = self.facts.me;
-        let full = self.streams_of(me).filter(|(_, stream)| stream.cargo[&me] == Share::Full);
+        let full = self.streams_of(me).filter(|(_, stream)| stream.share == Share::Full);
         full.map(|(_, stream)| self.allowance(stream)).max().unwrap_or_default()
     }
 }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use bruit_gossip::{About, Capabilities, Capability, MemberState, NodeId, Peer, Storage, View};
+use bruit_gossip::{About, MemberState, NodeId, Peer, Storage, View};
 
 use crate::Time;
 
@@ -34,8 +34,6 @@ pub struct Facts {
     pub has_failed: bool,
     /// How many more replicas than usual the policies want of some topic.
     pub extra_copies: usize,
-    /// Whether this node stores messages with headers.
-    pub has_headers: bool,
     /// While this node stops: the owners whose copies the next home of a topic needs, even if all their messages are finished.
     pub homes: BTreeSet<NodeId>,
 }
@@ -46,10 +44,8 @@ pub struct Node {
     pub peer: Peer,
     pub state: MemberState,
     pub about: Option<Arc<About>>,
-    /// `None` if it runs an earlier release, or its note has yet to arrive.
+    /// `None` until its status has arrived.
     pub storage: Option<Storage>,
-    /// `None` until it has said anything about itself.
-    pub capabilities: Option<Capabilities>,
 }
 
 impl Facts {
@@ -67,7 +63,6 @@ impl Facts {
             has_left: false,
             has_failed: false,
             extra_copies: 0,
-            has_headers: false,
             homes: BTreeSet::new(),
         }
     }
@@ -82,7 +77,6 @@ impl Facts {
                 state: member.state,
                 about: member.about.clone(),
                 storage: view.storage(id),
-                capabilities: view.capabilities(id),
             };
             facts.nodes.insert(id, node);
         }
@@ -135,15 +129,5 @@ impl Node {
     /// Empty if it has no label.
     pub(crate) fn region(&self) -> &str {
         self.about.as_deref().map_or("", |about| &about.topology_region)
-    }
-
-    /// Whether it takes a stream for each owner.
-    pub(crate) fn has_lanes(&self) -> bool {
-        self.capabilities.is_some_and(|known| known.has(Capability::Lanes))
-    }
-
-    /// Whether it is known to store copies without their headers.
-    pub(crate) fn drops_headers(&self) -> bool {
-        self.capabilities.is_some_and(|known| !known.has(Capability::Headers))
     }
 }

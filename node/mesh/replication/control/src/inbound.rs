@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bruit_gossip::{MemberState, NodeId, rank};
 
-use crate::{Control, InboundId, Node, Time, owners::Owner};
+use crate::{Control, InboundId, Time, owners::Owner};
 
 /// Most servers whose messages a node keeps.
 const INBOUND_MAX: usize = 2_048;
@@ -28,12 +28,6 @@ pub(crate) struct Inbound {
     pub(crate) is_relieved: bool,
 }
 
-impl Inbound {
-    pub(crate) const fn server(&self) -> NodeId {
-        self.offer.server
-    }
-}
-
 /// Whether a server has checked its own disk since this node's drain began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReadBack {
@@ -47,7 +41,8 @@ enum ReadBack {
 pub struct Offer {
     pub server: NodeId,
     pub generation: u64,
-    /// The server itself, or one absent owner. An earlier release names itself and all its absent owners.
+    /// The server itself, or one absent owner. A server may also name itself and then its absent owners, while it has yet
+    /// to learn anything about this node.
     pub owners: Vec<NodeId>,
 }
 
@@ -75,7 +70,7 @@ impl Control {
                     (node.peer.generation, node.is_live() || ahead_of_gossip.is_some());
                 generation < offer.generation || (generation == offer.generation && is_live)
             });
-            // An earlier release is not told that an owner was left out, so it has to offer that one again.
+            // A server that offers several owners is not told that one was left out, so it has to offer that one again.
             let is_wanted_now =
                 |owner: &NodeId| !owners.contains(owner) && self.would_follow(*owner, offer.server);
             is_there && !offer.owners.iter().any(is_wanted_now)
@@ -184,15 +179,11 @@ impl Control {
     }
 
     /// Whether a drain has to wait until the server of an [irreplaceable](Self::is_irreplaceable) owner has read its backlog
-    /// back. This node may have the only intact copy of a message. Earlier releases cannot be asked.
+    /// back. This node may have the only intact copy of a message.
     pub fn awaits_read_back(&self, owner: NodeId) -> bool {
-        let is_unchecked = |stream: &Inbound| {
-            stream.read_back != ReadBack::Intact
-                && self.facts.nodes.get(&stream.offer.server).is_some_and(Node::has_lanes)
-        };
         self.facts.is_draining()
             && self.is_irreplaceable(owner)
-            && self.feeder(owner).is_some_and(is_unchecked)
+            && self.feeder(owner).is_some_and(|stream| stream.read_back != ReadBack::Intact)
     }
 
     /// Forget what servers have been asked, since the next drain has to ask again.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_gossip::{MemberState, NodeId, rank};
+use bruit_gossip::{MemberState, NodeId};
 
 use crate::{
     Action, Comparison, Control, Lane, Progress, ReleaseState, Round, Share, Stream, StreamId, Time,
@@ -18,8 +18,8 @@ const ESTABLISHED: Duration = Duration::from_secs(60);
 /// How many further nodes a drain tries when its replicas will not take the history.
 const HISTORY_TRIES: usize = 3;
 
-/// By replica and lane: what a stream has to carry.
-type Routes = BTreeMap<(NodeId, NodeId), BTreeMap<NodeId, Share>>;
+/// By replica and owner: the share that a stream has to carry.
+type Routes = BTreeMap<(NodeId, NodeId), Share>;
 
 impl Control {
     /// Open, restart and release streams, so that every lane has the replicas of its plan.
@@ -34,9 +34,7 @@ impl Control {
             self.update_plan(owner);
             self.tend_places(owner);
             self.give_up_late(owner);
-            for (node, share) in self.shares(owner) {
-                self.route(&mut routes, owner, node, share);
-            }
+            routes.extend(self.shares(owner).into_iter().map(|(node, share)| ((node, owner), share)));
             if self.lane(owner).is_unloaded && !self.is_fetching(owner) {
                 actions.push(Action::Reload(owner));
             }
@@ -53,13 +51,10 @@ impl Control {
     fn end_dead_streams(&mut self) {
         let is_alive = |stream: &Stream| {
             let node = self.facts.working(stream.peer.id);
-            let is_stale = |owner: &NodeId| {
-                let fetched = self.lanes.get(owner).map(|lane| lane.fetched);
-                let is_stale = stream.heard().zip(fetched).is_some_and(|(heard, fetched)| heard < fetched);
-                is_stale && !self.is_fetching(*owner)
-            };
+            let fetched = self.lanes.get(&stream.owner).map(|lane| lane.fetched);
+            let is_stale = stream.heard().zip(fetched).is_some_and(|(heard, fetched)| heard < fetched);
             node.is_some_and(|node| node.peer.generation == stream.peer.generation)
-                && !stream.cargo.keys().any(is_stale)
+                && (!is_stale || self.is_fetching(stream.owner))
         };
         let dead: Vec<StreamId> =
             self.streams.iter().filter(|(_, it)| !is_alive(it)).map(|(id, _)| *id).collect();
@@ -98,7 +93,7 @@ impl Control {
 
     /// How many full replicas to plan: those wanted, and the further nodes that a drain tries while no replica takes all history.
     fn width(&self, owner: NodeId) -> usize {
-        let finals = self.streams_of(owner).filter(|(_, stream)| stream.cargo[&owner] == Share::Full);
+        let finals = self.streams_of(owner).filter(|(_, stream)| stream.share == Share::Full);
         let finals: Vec<Comparison> =
             finals.filter_map(|(_, it)| it.comparison).filter(|it| it.is_final).collect();
         let wanted = self.wanted(owner);
@@ -146,7 +141,6 @@ impl Control {
                 && !is_avoided
                 && passed_over.is_none_or(|one| one.is_usable(now)),
             latency: self.latencies.of(id, is_holder && !lane.places.is_stand_in(id)),
-            drops_headers: self.facts.has_headers && node.drops_headers(),
             is_established: is_member || (is_holder && !lane.places.is_stand_in(id)),
         })
     }
@@ -159,17 +153,7 @@ impl Control {
             && self.may_copy(self.facts.me, node)
             && !self.lane(owner).passed_over.get(&id).is_some_and(has_refused)
             && !self.streams.values().any(|stream| stream.peer.id == id && stream.is_out_of_room)
-            && !self.would_ignore(owner, node)
             && !self.is_ruled_out_by_stop(owner, node)
-    }
-
-    /// An earlier release that comes first in serving an owner drops what this node sends, and confirms it all the same.
-    fn would_ignore(&self, owner: NodeId, node: &Node) -> bool {
-        let (id, me) = (node.peer.id, self.facts.me);
-        owner != me
-            && !node.has_lanes()
-            && rank(owner, id) > rank(owner, me)
-            && self.facts.announcers(owner).any(|announcer| announcer == id)
     }
 
     /// The share that the plan gives a node, if any.
@@ -187,7 +171,7 @@ impl Control {
         }
 
         let is_reachable = |id: &&NodeId| {
-            self.facts.working(**id).is_some_and(|node| !self.would_ignore(owner, node))
+            self.facts.working(**id).is_some()
                 && lane.passed_over.get(id).is_none_or(|one| one.may_be_contacted(now))
         };
         let mut shares: BTreeMap<_, _> =
@@ -195,10 +179,9 @@ impl Control {
 
         // A stand-in that is no longer needed does not go on catching up. On a full line, its comparison may take long.
         for (_, stream) in self.streams_of(owner) {
-            let is_catching_up =
-                self.lacking(owner, stream).map_or(self.is_line_full(), |lacking| lacking > 0);
+            let is_catching_up = self.lacking(stream).map_or(self.is_line_full(), |lacking| lacking > 0);
             let is_spare = is_catching_up && self.is_spare(owner, stream.peer.id);
-            shares.insert(stream.peer.id, if is_spare { Share::Progress } else { stream.cargo[&owner] });
+            shares.insert(stream.peer.id, if is_spare { Share::Progress } else { stream.share });
         }
 
         for node in &lane.plan {
@@ -212,62 +195,46 @@ impl Control {
         shares
     }
 
-    /// This is all that is special about earlier releases: they take one stream from each server, which begins with its own
-    /// topics. So that stream restarts whenever this node gains or loses an owner.
-    fn route(&self, routes: &mut Routes, owner: NodeId, node: NodeId, share: Share) {
-        let me = self.facts.me;
-        let lane = if self.facts.nodes.get(&node).is_some_and(Node::has_lanes) { owner } else { me };
-        let cargo = routes.entry((node, lane)).or_default();
-        cargo.entry(lane).or_insert(Share::Progress);
-        cargo.insert(owner, share);
-    }
-
     /// End the streams that carry something else than their route says, and open the missing ones.
     fn follow(&mut self, mut routes: Routes) {
         self.streams.retain(|_, stream| {
-            let keys = stream.cargo.keys().map(|lane| (stream.peer.id, *lane));
-            let route = keys.clone().find(|key| routes.get(key) == Some(&stream.cargo));
-            route.is_some_and(|key| routes.remove(&key).is_some())
+            let key = (stream.peer.id, stream.owner);
+            routes.get(&key) == Some(&stream.share) && routes.remove(&key).is_some()
         });
 
-        for ((node, _), cargo) in routes {
+        for ((node, owner), share) in routes {
             let Some(peer) = self.facts.nodes.get(&node).map(|node| node.peer) else { continue };
-            for owner in cargo.keys() {
-                self.note_attempt(*owner, node);
-            }
+            self.note_attempt(owner, node);
             let id = StreamId(self.next_number());
-            self.streams.insert(id, Stream::open(peer, cargo, self.facts.now));
+            self.streams.insert(id, Stream::open(peer, owner, share, self.facts.now));
         }
     }
 
     /// Take a replica that no plan names one step towards its release, or back.
     fn update_standing(&mut self, id: StreamId) {
         let stream = &self.streams[&id];
-        let (node, owners) = (stream.peer.id, stream.cargo.keys().copied().collect::<Vec<_>>());
-        // The plan leaves out a slow replica only for the moment. If it is slow because it catches up, a release would make it
-        // begin again and again.
-        let is_replaced = |owner: &NodeId| {
-            self.planned(*owner, node).is_none()
-                && !stream.is_slow
-                && self.is_heard(*owner, stream)
-                && self.keepers_lack_nothing(*owner, stream.cargo[owner])
-        };
-        let standing = stream.standing;
+        let Stream { owner, share, standing, .. } = *stream;
         if standing == ReleaseState::Released {
             return;
         }
+        // The plan leaves out a slow replica only for the moment. If it is slow because it catches up, a release would make it
+        // begin again and again.
+        let is_replaced = || {
+            self.planned(owner, stream.peer.id).is_none()
+                && !stream.is_slow
+                && self.is_heard(stream)
+                && self.keepers_lack_nothing(owner, share)
+        };
         // A replica that stops with this node may come back with it, and would have to get everything again.
-        if self.is_stopping() || !owners.iter().all(is_replaced) {
+        if self.is_stopping() || !is_replaced() {
             return self.set_standing(id, ReleaseState::Stays);
         }
 
         if standing == ReleaseState::Stays {
             self.set_standing(id, ReleaseState::StandsDown);
-            return owners.into_iter().for_each(|owner| self.review(owner));
+            return self.review(owner);
         }
-        let verdicts: Vec<Option<bool>> =
-            owners.iter().map(|owner| self.history_is_safe(*owner, id)).collect();
-        if verdicts.iter().all(|is_safe| *is_safe == Some(true)) {
+        if self.history_is_safe(owner, id) == Some(true) {
             self.set_standing(id, ReleaseState::Released);
         }
     }
@@ -287,7 +254,7 @@ impl Control {
             .filter_map(|node| Some((*node, self.planned(owner, *node).filter(|it| is_ahead(*it))?)));
         let streams = keepers.map(|(node, planned)| {
             let (_, stream) = self.stream_to(owner, node)?;
-            (stream.cargo[&owner] <= planned && stream.standing == ReleaseState::Stays).then_some(stream)
+            (stream.share <= planned && stream.standing == ReleaseState::Stays).then_some(stream)
         });
         // A drain wants one replica more only if a node could be it. Otherwise two nodes that are drained at once would keep each
         // other for that.
@@ -302,8 +269,7 @@ impl Control {
     }
 
     fn keepers_lack_nothing(&self, owner: NodeId, share: Share) -> bool {
-        self.keepers(owner, share)
-            .is_some_and(|keepers| keepers.iter().all(|it| self.lacking(owner, it) == Some(0)))
+        self.keepers(owner, share).is_some_and(|keepers| keepers.iter().all(|it| self.lacking(it) == Some(0)))
     }
 
     /// Whether a replica that stands down has no history that the others lack. `None` until all have been compared anew.
@@ -312,12 +278,12 @@ impl Control {
     fn history_is_safe(&mut self, owner: NodeId, id: StreamId) -> Option<bool> {
         let stream = &self.streams[&id];
         let mut lacking = Vec::new();
-        for keeper in self.keepers(owner, stream.cargo[&owner])? {
-            if !self.has_history(owner, keeper)? {
+        for keeper in self.keepers(owner, stream.share)? {
+            if !self.has_history(keeper)? {
                 lacking.push(keeper.peer);
             }
         }
-        if lacking.is_empty() || !self.has_history(owner, stream)? {
+        if lacking.is_empty() || !self.has_history(stream)? {
             return Some(true);
         }
 
@@ -343,7 +309,7 @@ impl Control {
             // A publish that is refused after its wait is stored, so its retries would put the replica further behind.
             let is_worth_waiting =
                 self.wishes.waits_alone || (stream.pace.is_advancing && !self.wishes.refuses_alone);
-            stream.cargo[&self.facts.me] == Share::Full
+            stream.share == Share::Full
                 && (!stream.pace.is_late || is_worth_waiting)
                 && stream.is_described()
                 && stream.standing == ReleaseState::Stays
@@ -363,7 +329,7 @@ impl Control {
             let deadline = stream.answered().map_or(short_since.max(arrived) + ANSWER, |at| at + HANDSHAKE);
             let is_doubted =
                 lane.passed_over.get(&stream.peer.id).is_some_and(|one| one.doubts(stream.opened));
-            stream.cargo[&me] == Share::Full
+            stream.share == Share::Full
                 && !stream.is_described()
                 && !is_doubted
                 && now < deadline + self.extra_time + self.allowance(stream)
@@ -391,13 +357,11 @@ impl Control {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.advance(progress, now, round);
 
-        for owner in stream.cargo.keys() {
-            let Some(lane) = self.lanes.get_mut(owner) else { continue };
-            lane.search.note_answer(stream.peer.id);
-            // A node that has got as far as a comparison works again, whatever has ended its last stream.
-            if let Progress::Compared(_) = progress {
-                lane.passed_over.entry(stream.peer.id).and_modify(|one| one.is_doubted = false);
-            }
+        let Some(lane) = self.lanes.get_mut(&stream.owner) else { return };
+        lane.search.note_answer(stream.peer.id);
+        // A node that has got as far as a comparison works again, whatever has ended its last stream.
+        if let Progress::Compared(_) = progress {
+            lane.passed_over.entry(stream.peer.id).and_modify(|one| one.is_doubted = false);
         }
     }
 
@@ -429,20 +393,18 @@ impl Control {
     /// Note that a stream has ended by itself. Return false if it had been given up before.
     pub fn ended(&mut self, now: Time, id: StreamId, end: End) -> bool {
         let Some(stream) = self.streams.remove(&id) else { return false };
-        for owner in stream.cargo.keys() {
-            let Some(lane) = self.lanes.get_mut(owner) else { continue };
-            let has_place = lane.places.outlasts(stream.peer.id, end);
-            let passed_over = PassedOver::after(end, &stream, *owner == self.facts.me, has_place, now);
-            lane.passed_over.insert(stream.peer.id, passed_over);
-            if matches!(end, End::Released | End::Declined | End::Refused) {
-                lane.holders.remove(&stream.peer.id);
-            }
-            if end != End::Lost {
-                lane.search.keep_holder(stream.peer.id);
-            }
-            if matches!(end, End::Lost | End::Late) && passed_over.is_doubted {
-                self.note_failure(*owner, stream.peer.id, now);
-            }
+        let Some(lane) = self.lanes.get_mut(&stream.owner) else { return true };
+        let has_place = lane.places.outlasts(stream.peer.id, end);
+        let passed_over = PassedOver::after(end, &stream, stream.owner == self.facts.me, has_place, now);
+        lane.passed_over.insert(stream.peer.id, passed_over);
+        if matches!(end, End::Released | End::Declined | End::Refused) {
+            lane.holders.remove(&stream.peer.id);
+        }
+        if end != End::Lost {
+            lane.search.keep_holder(stream.peer.id);
+        }
+        if matches!(end, End::Lost | End::Late) && passed_over.is_doubted {
+            self.note_failure(stream.owner, stream.peer.id, now);
         }
         true
     }
@@ -460,14 +422,14 @@ impl Control {
 
     /// Have all streams of an owner begin again, in whichever direction they go, so that both ends say what they have.
     pub fn resync(&mut self, owner: NodeId) {
-        self.streams.retain(|_, stream| !stream.cargo.contains_key(&owner));
+        self.streams.retain(|_, stream| stream.owner != owner);
         self.inbound.retain(|_, stream| !stream.owners.contains(&owner));
         self.owners.entry(owner).and_modify(|owner| owner.has_grown());
     }
 
     /// Note that the policies have changed, and with them what each replica has to have.
     pub fn follow_policies(&mut self) {
-        self.streams.retain(|_, stream| !stream.cargo.values().any(|share| matches!(share, Share::Extra(_))));
+        self.streams.retain(|_, stream| !matches!(stream.share, Share::Extra(_)));
         self.review_all();
     }
 
@@ -485,8 +447,8 @@ impl Control {
 
     /// Whether a decision waits for the next comparison on this stream.
     pub fn wants_comparison(&self, stream: &Stream) -> bool {
-        let mut lanes = stream.cargo.keys().filter_map(|owner| self.lanes.get(owner));
-        stream.asked < stream.recovered || lanes.any(|lane| stream.asked < lane.reviewed)
+        stream.asked < stream.recovered
+            || self.lanes.get(&stream.owner).is_some_and(|lane| stream.asked < lane.reviewed)
     }
 
     /// Note that a comparison begins. Return its round, and whether a decision waits for it.
@@ -499,7 +461,7 @@ impl Control {
 
     /// The nodes that get all of an owner's messages from this one.
     pub fn full_replicas(&self, owner: NodeId) -> Vec<NodeId> {
-        let gets_everything = |stream: &Stream| stream.cargo[&owner] == Share::Full && stream.is_described();
+        let gets_everything = |stream: &Stream| stream.share == Share::Full && stream.is_described();
         self.streams_of(owner)
             .filter(|(_, stream)| gets_everything(stream))
             .map(|(_, stream)| stream.peer.id)

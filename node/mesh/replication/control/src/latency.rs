@@ -36,7 +36,7 @@ const REPORTED: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy)]
 pub struct Probe {
     pub round_trip: Duration,
-    /// The time of its own latest syncs. Releases up to 0.4.0 do not tell.
+    /// The time of its own latest syncs. `None` if it has made none.
     pub sync: Option<Duration>,
 }
 

@@ -61,7 +61,7 @@ pub use self::{
     passed_over::End,
     safety::Safety,
     stops::{Extent, Fate},
-    stream::{Progress, ReleaseState, Standing, Stream},
+    stream::{Progress, ReleaseState, Stream},
 };
 use self::{
     inbound::Inbound, latency::Latencies, owners::Owner, passed_over::PassedOver, search::Search,
@@ -322,10 +322,7 @@ impl Control {
 
     /// The streams that carry an owner's messages.
     fn streams_of(&self, owner: NodeId) -> impl Iterator<Item = (StreamId, &Stream)> {
-        self.streams
-            .iter()
-            .filter(move |(_, stream)| stream.cargo.contains_key(&owner))
-            .map(|(id, it)| (*id, it))
+        self.streams.iter().filter(move |(_, stream)| stream.owner == owner).map(|(id, it)| (*id, it))
     }
 
     fn stream_to(&self, owner: NodeId, node: NodeId) -> Option<(StreamId, &Stream)> {
@@ -345,13 +342,11 @@ impl Control {
         let mut pairs = BTreeSet::new();
         for stream in self.streams.values() {
             stream.check_invariants();
-            for owner in stream.cargo.keys() {
-                assert!(pairs.insert((owner, stream.peer.id)), "one stream per owner and replica");
-                assert!(
-                    self.lane(*owner).holders.contains(&stream.peer.id),
-                    "every replica is a known holder"
-                );
-            }
+            assert!(pairs.insert((stream.owner, stream.peer.id)), "one stream per owner and replica");
+            assert!(
+                self.lane(stream.owner).holders.contains(&stream.peer.id),
+                "every replica is a known holder"
+            );
         }
         let mut feeders = BTreeMap::<NodeId, usize>::new();
         for owner in self.inbound.values().flat_map(|stream| &stream.owners) {

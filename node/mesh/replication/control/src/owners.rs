@@ -154,9 +154,7 @@ impl Owner {
     /// Whether it has started again, and has not asked for these copies. If its disk was set back, it does not know of them,
     /// and they may be the only ones.
     fn is_unclaimed(&self, id: NodeId, facts: &Facts) -> bool {
-        let is_back = |node: &Node| {
-            node.has_lanes() && self.server.is_some_and(|server| server != (id, node.peer.generation))
-        };
+        let is_back = |node: &Node| self.server.is_some_and(|server| server != (id, node.peer.generation));
         self.role == Role::Following && self.silent_since.is_some() && facts.working(id).is_some_and(is_back)
     }
 
@@ -286,24 +284,24 @@ impl Control {
 
     pub(crate) fn step_down(&mut self, id: NodeId) {
         self.lanes.remove(&id);
-        self.streams.retain(|_, stream| !stream.cargo.contains_key(&id));
+        self.streams.retain(|_, stream| stream.owner != id);
         self.owners.entry(id).and_modify(|owner| owner.role = Role::Following);
     }
 
-    /// The owners whose takeover the shell has to prepare, each with since when it has been silent.
-    pub fn taking_over(&self) -> impl Iterator<Item = (NodeId, Time)> {
+    /// The owners whose takeover the shell has to prepare.
+    pub fn taking_over(&self) -> impl Iterator<Item = NodeId> {
         let due = self.owners.iter().filter(|(_, owner)| owner.role == Role::TakingOver);
-        due.map(|(id, owner)| (*id, owner.silent_since.unwrap_or_default()))
+        due.map(|(id, _)| *id)
     }
 
-    /// The owners that are away, have left messages here and are not due yet, each with since when it has been silent.
-    pub fn awaiting_takeover(&self) -> impl Iterator<Item = (NodeId, Time)> {
+    /// The owners that are away, have left messages here and are not due yet.
+    pub fn awaiting_takeover(&self) -> impl Iterator<Item = NodeId> {
         let is_awaited = |owner: &Owner| {
             owner.role == Role::Following && owner.away_since.is_some() && owner.left >= Left::History
         };
         let awaited =
             self.owners.iter().filter(move |(_, owner)| is_awaited(owner) && !self.facts.has_failed);
-        awaited.map(|(id, owner)| (*id, owner.silent_since.unwrap_or_default()))
+        awaited.map(|(id, _)| *id)
     }
 
     /// Since when no stream has carried an owner's messages to this node.

@@ -30,7 +30,7 @@ pub enum End {
     Unstored,
 }
 
-/// A node whose last stream has ended. This holds until the node restarts, for it may then run another version.
+/// A node whose last stream has ended. This holds until the node restarts, for it may then have other settings.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PassedOver {
     pub(crate) generation: u64,

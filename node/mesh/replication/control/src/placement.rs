@@ -31,8 +31,6 @@ pub(crate) struct Candidate<'a> {
     /// Whether it has copies already, or has been a member for a while. Copies do not move to a newcomer for its rank alone:
     /// it may be gone again in a minute.
     pub(crate) is_established: bool,
-    /// Whether there are headers, and its release would keep the messages without them.
-    pub(crate) drops_headers: bool,
     /// Whether nothing says that it would fail, even if it is passed over.
     pub(crate) is_usable: bool,
     pub(crate) latency: Latency,
@@ -91,7 +89,7 @@ pub(crate) fn is_much_slower(time: Duration, best: Duration) -> bool {
 
 /// The best `count` candidates for the copies that `server` has of `owner`, the best one first.
 ///
-/// The rules come first: the outlook, the [`Fit`], and a release that keeps headers. Measured time decides among the nodes that
+/// The rules come first: the outlook, and the [`Fit`]. Measured time decides among the nodes that
 /// meet them best, and the rank among those that are about equally fast.
 pub(crate) fn plan(
     owner: NodeId,
@@ -106,7 +104,7 @@ pub(crate) fn plan(
             // A better outlook is no reason to leave a region in which a node works.
             let holds_region =
                 it.is_usable && fit.is_on_other_host && fit.is_in_region && !server.region().is_empty();
-            (holds_region, it.outlook, fit, !it.drops_headers)
+            (holds_region, it.outlook, fit)
         };
         let Some(best) = candidates.iter().map(by_rules).max() else { break };
         let mut allowed = Vec::from_iter(candidates.iter().copied().filter(|it| by_rules(it) == best));

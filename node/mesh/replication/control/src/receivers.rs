@@ -64,13 +64,13 @@ impl Control {
         if let Some(id) = self.backlog_turn() {
             self.streams.entry(id).and_modify(|stream| stream.transfer.took += elapsed);
             let stream = &self.streams[&id];
-            let (node, transfer) = (stream.peer.id, stream.transfer);
+            let (node, owner, transfer) = (stream.peer.id, stream.owner, stream.transfer);
             let is_measured = transfer.took >= TRIAL + self.allowance(stream);
-            if is_measured && transfer.time_for(self.unsent()) > deadline.saturating_sub(self.facts.now) {
-                for owner in Vec::from_iter(stream.cargo.keys().copied().filter(|it| self.lacks_heir(*it))) {
-                    let too_slow = &mut self.lanes.entry(owner).or_default().trials.too_slow;
-                    too_slow.insert(node, transfer.time_for(transfer.unsent));
-                }
+            let is_too_slow =
+                is_measured && transfer.time_for(self.unsent()) > deadline.saturating_sub(self.facts.now);
+            if is_too_slow && self.lacks_heir(owner) {
+                let too_slow = &mut self.lanes.entry(owner).or_default().trials.too_slow;
+                too_slow.insert(node, transfer.time_for(transfer.unsent));
             }
         }
 

@@ -38,42 +38,41 @@ impl Safety {
 
 impl Control {
     /// Whether this node knows all that a replica knows, and has fetched nothing from another one since.
-    pub(crate) fn is_heard(&self, owner: NodeId, stream: &Stream) -> bool {
-        stream.heard().zip(self.lanes.get(&owner)).is_some_and(|(heard, lane)| heard >= lane.fetched)
+    pub(crate) fn is_heard(&self, stream: &Stream) -> bool {
+        stream.heard().zip(self.lanes.get(&stream.owner)).is_some_and(|(heard, lane)| heard >= lane.fetched)
     }
 
     /// How many unfinished messages a replica lacks. `None` if that is not known, so it may be all.
-    pub(crate) fn lacking(&self, owner: NodeId, stream: &Stream) -> Option<u64> {
-        stream.comparison.filter(|_| self.is_heard(owner, stream)).map(|comparison| comparison.backlog)
+    pub(crate) fn lacking(&self, stream: &Stream) -> Option<u64> {
+        stream.comparison.filter(|_| self.is_heard(stream)).map(|comparison| comparison.backlog)
     }
 
     /// Whether a replica has all history. `None` until it has taken what it will, by a comparison that is up to date.
-    pub(crate) fn has_history(&self, owner: NodeId, stream: &Stream) -> Option<bool> {
-        let reviewed = self.lanes.get(&owner)?.reviewed;
-        let comparison = stream
-            .comparison
-            .filter(|it| it.is_final && it.round >= reviewed && self.is_heard(owner, stream));
+    pub(crate) fn has_history(&self, stream: &Stream) -> Option<bool> {
+        let reviewed = self.lanes.get(&stream.owner)?.reviewed;
+        let comparison =
+            stream.comparison.filter(|it| it.is_final && it.round >= reviewed && self.is_heard(stream));
         comparison.map(|comparison| comparison.history == 0)
     }
 
     /// Whether a replica has all unfinished messages of its share, and has been sent the history.
     ///
     /// That is not known until all others are heard. After a restore, they may have messages that this node has yet to fetch.
-    pub fn is_complete(&self, owner: NodeId, stream: &Stream) -> bool {
-        stream.cargo.get(&owner).is_some_and(|share| *share != Share::Progress)
-            && self.streams_of(owner).all(|(_, other)| other.heard().is_some())
-            && self.lacking(owner, stream) == Some(0)
+    pub fn is_complete(&self, stream: &Stream) -> bool {
+        stream.share != Share::Progress
+            && self.streams_of(stream.owner).all(|(_, other)| other.heard().is_some())
+            && self.lacking(stream) == Some(0)
             && stream.comparison.is_some_and(|comparison| comparison.is_final)
     }
 
     fn full_streams(&self, owner: NodeId) -> impl Iterator<Item = (StreamId, &Stream)> {
         self.streams_of(owner)
-            .filter(move |(_, it)| it.cargo[&owner] == Share::Full && it.standing != ReleaseState::Released)
+            .filter(move |(_, it)| it.share == Share::Full && it.standing != ReleaseState::Released)
     }
 
     /// How many other nodes lack none of an owner's unfinished messages.
     pub fn complete_replicas(&self, owner: NodeId) -> usize {
-        self.full_streams(owner).filter(|(_, stream)| self.lacking(owner, stream) == Some(0)).count()
+        self.full_streams(owner).filter(|(_, stream)| self.lacking(stream) == Some(0)).count()
     }
 
     /// How many of an owner's unfinished messages are on fewer nodes than wanted. `None` if all may be.
@@ -83,7 +82,7 @@ impl Control {
 
     /// The same, as an upper bound, for the topics of which a policy wants so many `extra` copies.
     pub fn short_of_extra(&self, owner: NodeId, extra: usize) -> Option<u64> {
-        self.short_of(owner, extra, |_, stream| self.lacking(owner, stream))
+        self.short_of(owner, extra, |_, stream| self.lacking(stream))
     }
 
     /// [`Self::at_risk`] for this node's own messages. A late replica whose bytes advance lacks only what it did before, and the
@@ -91,9 +90,9 @@ impl Control {
     pub fn own_at_risk(&self, unconfirmed: impl Fn(StreamId) -> Option<u64>) -> Option<u64> {
         let me = self.facts.me;
         self.short_of(me, 0, |id, stream| {
-            self.lacking(me, stream).or_else(|| {
+            self.lacking(stream).or_else(|| {
                 let is_silent = stream.pace.is_late && !stream.pace.is_advancing;
-                let before = stream.last_lacked.filter(|_| !is_silent && self.is_heard(me, stream))?;
+                let before = stream.last_lacked.filter(|_| !is_silent && self.is_heard(stream))?;
                 Some((before + unconfirmed(id)?).max(1))
             })
         })
@@ -105,8 +104,7 @@ impl Control {
         extra: usize,
         lacks: impl Fn(StreamId, &Stream) -> Option<u64>,
     ) -> Option<u64> {
-        let carries =
-            |it: &Stream| it.cargo[&owner] <= Share::Extra(extra) && it.standing != ReleaseState::Released;
+        let carries = |it: &Stream| it.share <= Share::Extra(extra) && it.standing != ReleaseState::Released;
         let streams = self.streams_of(owner).filter(|(_, stream)| carries(stream));
         let mut lacking: Vec<u64> = streams.filter_map(|(id, it)| lacks(id, it)).collect();
         lacking.sort_unstable();
@@ -120,10 +118,10 @@ impl Control {
         let streams: Vec<(StreamId, &Stream)> =
             self.full_streams(owner).filter(|(_, stream)| self.stays(stream.peer.id)).collect();
         let histories: Option<Vec<bool>> =
-            streams.iter().map(|(_, stream)| self.has_history(owner, stream)).collect();
+            streams.iter().map(|(_, stream)| self.has_history(stream)).collect();
         let comparisons = streams.iter().filter_map(|(_, stream)| stream.comparison);
         Some(Safety {
-            complete: streams.iter().filter(|(_, stream)| self.lacking(owner, stream) == Some(0)).count(),
+            complete: streams.iter().filter(|(_, stream)| self.lacking(stream) == Some(0)).count(),
             wanted: self
                 .wanted(owner)
                 .min(self.facts.keepers().filter(|node| self.could_keep(owner, node)).count()),

@@ -86,7 +86,7 @@ impl Control {
 
     /// Forget the attempts that are over.
     pub(crate) fn tend_search(&mut self, owner: NodeId) {
-        let works = |it: &Stream| it.cargo[&owner] == Share::Full && it.is_described() && !it.is_slow;
+        let works = |it: &Stream| it.share == Share::Full && it.is_described() && !it.is_slow;
         let has_enough = self.streams_of(owner).filter(|(_, it)| works(it)).count() >= self.wanted(owner);
         let pause = pause(self.unresponsive(owner, None), self.overload);
         let unanswered = self.lane(owner).search.unanswered.iter().copied();

@@ -98,11 +98,8 @@ impl Control {
     /// Whether a stream's backlog has to wait, because a replica that has it may be back soon, or is back.
     pub fn stands_in(&self, id: StreamId) -> bool {
         self.streams.get(&id).is_some_and(|stream| {
-            let node = stream.peer.id;
-            stream
-                .cargo
-                .iter()
-                .any(|(owner, share)| self.is_reserved(*owner, node, *share) || self.is_spare(*owner, node))
+            let (owner, node) = (stream.owner, stream.peer.id);
+            self.is_reserved(owner, node, stream.share) || self.is_spare(owner, node)
         })
     }
 
@@ -129,7 +126,7 @@ impl Control {
     /// The stream on which a node takes at least `share`, and needs no stand-in.
     fn working_stream(&self, owner: NodeId, node: NodeId, share: Share) -> Option<&Stream> {
         let (_, stream) = self.stream_to(owner, node)?;
-        (stream.is_described() && !stream.is_slow && stream.cargo[&owner] <= share).then_some(stream)
+        (stream.is_described() && !stream.is_slow && stream.share <= share).then_some(stream)
     }
 
     /// Renew the places of a lane, end those that have run out, and give new ones to the nodes of its plan.
@@ -179,7 +176,7 @@ impl Control {
         }
 
         if let Some(stream) = self.working_stream(owner, node, place.share) {
-            let is_complete = self.lacking(owner, stream) == Some(0);
+            let is_complete = self.lacking(stream) == Some(0);
             if !is_complete && self.planned(owner, node).is_none() {
                 // The plan prefers another node, although this one works.
                 return None;
@@ -194,7 +191,7 @@ impl Control {
 
     /// End the streams of late replicas that have no place, once others do their work.
     pub(crate) fn give_up_late(&mut self, owner: NodeId) {
-        // An earlier release gets other owners on the same stream, but only this node has publishers.
+        // Only this node has publishers.
         if owner != self.facts.me {
             return;
         }

@@ -16,7 +16,7 @@
 
 use std::collections::BTreeMap;
 
-use bruit_gossip::{Capability, MemberState, NodeId, Peer};
+use bruit_gossip::{MemberState, NodeId, Peer};
 
 use crate::{Control, InboundId, Node, ReleaseState, Round, Share, Stream, Time, owners::FAILOVER_DELAY};
 
@@ -102,11 +102,7 @@ impl Control {
 
     /// Whether an owner's server may still count on this node.
     pub fn awaits_relief(&self, owner: NodeId) -> bool {
-        self.feeder(owner).is_some_and(|stream| {
-            let known = self.facts.nodes.get(&stream.server()).and_then(|node| node.capabilities);
-            let never_responds = known.is_some_and(|known| !known.has(Capability::Stops));
-            !(stream.is_relieved || (never_responds && stream.has_merged))
-        })
+        self.feeder(owner).is_some_and(|stream| !stream.is_relieved)
     }
 
     /// What becomes of the messages that are stored here of an owner. It may be this node.
@@ -131,9 +127,9 @@ impl Control {
     fn fate_of_served(&self, owner: NodeId, extent: Extent) -> Fate {
         let Phase::Closed(closed) = self.stops.phase else { return Fate::Pending };
         let is_up_to_date = |stream: &Stream| stream.comparison.is_some_and(|it| it.round >= closed);
-        let is_undecided = |stream: &Stream| !is_up_to_date(stream) || self.lacking(owner, stream).is_none();
+        let is_undecided = |stream: &Stream| !is_up_to_date(stream) || self.lacking(stream).is_none();
 
-        if self.receivers(owner).any(|it| is_up_to_date(it) && self.has_all(owner, it, extent)) {
+        if self.receivers(owner).any(|it| is_up_to_date(it) && self.has_all(it, extent)) {
             Fate::Safe
         } else if self.receivers(owner).any(is_undecided) || self.may_get_heir(owner) {
             Fate::Pending
@@ -145,20 +141,20 @@ impl Control {
     /// The streams of a served owner to nodes that stay. A replica that gets no new messages will do, if it lacks none.
     fn receivers(&self, owner: NodeId) -> impl Iterator<Item = &Stream> {
         self.streams_of(owner).map(|(_, stream)| stream).filter(move |stream| {
-            !matches!(stream.cargo[&owner], Share::Extra(_))
+            !matches!(stream.share, Share::Extra(_))
                 && stream.standing != ReleaseState::Released
                 && self.stays(stream.peer.id)
         })
     }
 
-    fn has_all(&self, owner: NodeId, stream: &Stream, extent: Extent) -> bool {
-        self.lacking(owner, stream) == Some(0)
+    fn has_all(&self, stream: &Stream, extent: Extent) -> bool {
+        self.lacking(stream) == Some(0)
             && (extent == Extent::Backlog || stream.comparison.is_some_and(|it| it.is_final))
     }
 
     /// The nodes that stay, and had a served owner's messages at their last comparison.
     pub fn heirs(&self, owner: NodeId, extent: Extent) -> impl Iterator<Item = NodeId> {
-        self.receivers(owner).filter(move |it| self.has_all(owner, it, extent)).map(|stream| stream.peer.id)
+        self.receivers(owner).filter(move |it| self.has_all(it, extent)).map(|stream| stream.peer.id)
     }
 
     /// The nodes that have copies of an owner, as far as this node knows, each with whether it has all unfinished messages.
@@ -173,7 +169,7 @@ impl Control {
                 .collect();
         };
         let has_all = |(_, stream): (_, &Stream)| {
-            !matches!(stream.cargo[&owner], Share::Extra(_)) && self.has_all(owner, stream, Extent::Backlog)
+            !matches!(stream.share, Share::Extra(_)) && self.has_all(stream, Extent::Backlog)
         };
         lane.holders.iter().map(|node| (*node, self.stream_to(owner, *node).is_some_and(has_all))).collect()
     }

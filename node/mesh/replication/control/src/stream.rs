@@ -25,8 +25,6 @@
 //!             it is needed again
 //! ```
 
-use std::collections::BTreeMap;
-
 use bruit_gossip::{NodeId, Peer};
 
 use crate::{Comparison, Round, Share, Time, congestion::Delays, receivers::Transfer};
@@ -35,8 +33,9 @@ use crate::{Comparison, Round, Share, Time, congestion::Delays, receivers::Trans
 #[derive(Debug)]
 pub struct Stream {
     pub peer: Peer,
-    /// The owners whose messages it carries. There are several only if the replica runs an earlier version.
-    pub cargo: BTreeMap<NodeId, Share>,
+    /// Whose messages it carries, and how much of them.
+    pub owner: NodeId,
+    pub share: Share,
     pub(crate) opened: Time,
     /// Whether this node has stalled since. The replica then has reason to end the stream.
     pub(crate) has_stalled: bool,
@@ -98,9 +97,6 @@ pub enum ReleaseState {
     Released,
 }
 
-// Releases have offered it by this name.
-pub use ReleaseState as Standing;
-
 /// What the task of a stream reports, in this order.
 #[derive(Debug, Clone, Copy)]
 pub enum Progress {
@@ -119,10 +115,11 @@ pub enum Progress {
 }
 
 impl Stream {
-    pub(crate) fn open(peer: Peer, cargo: BTreeMap<NodeId, Share>, now: Time) -> Self {
+    pub(crate) fn open(peer: Peer, owner: NodeId, share: Share, now: Time) -> Self {
         Self {
             peer,
-            cargo,
+            owner,
+            share,
             opened: now,
             has_stalled: false,
             handshake: Handshake::Opened,
@@ -158,7 +155,7 @@ impl Stream {
             Progress::Answered { is_full: true } => {
                 self.is_out_of_room = true;
                 // It still has to learn what is finished: that is how it gets room again.
-                self.cargo.values_mut().for_each(|share| *share = Share::Progress);
+                self.share = Share::Progress;
             }
             Progress::Compared(comparison) if !self.pace.is_late && comparison.round >= self.recovered => {
                 self.comparison = Some(comparison);
@@ -201,7 +198,7 @@ impl Stream {
             "no release before a hearing"
         );
         debug_assert!(
-            !self.is_out_of_room || self.cargo.values().all(|share| *share == Share::Progress),
+            !self.is_out_of_room || self.share == Share::Progress,
             "no messages for a replica without room"
         );
     }
@@ -216,7 +213,7 @@ mod tests {
         let id = NodeId::new(1);
         let peer =
             Peer { id, generation: 1, renewal: 0, gossip: ([10, 0, 0, 1], 4160).into(), mesh_port: 4161 };
-        let mut stream = Stream::open(peer, [(id, Share::Full)].into(), Time::ZERO);
+        let mut stream = Stream::open(peer, id, Share::Full, Time::ZERO);
 
         let (answered, heard) = (Time::from_secs(1), Round(5));
         let steps = [

@@ -12,7 +12,7 @@ mod stops;
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_gossip::{About, Capabilities, MemberState, NodeId, Peer, Storage, rank};
+use bruit_gossip::{About, MemberState, NodeId, Peer, Storage, rank};
 
 use crate::*;
 
@@ -92,12 +92,12 @@ impl Scene {
     }
 
     fn is_taking_over(&self) -> bool {
-        self.control.taking_over().any(|(owner, _)| owner == OWNER)
+        self.control.taking_over().any(|owner| owner == OWNER)
     }
 
     /// The nodes that get all of this node's messages, whether or not they have answered.
     fn full(&self) -> usize {
-        self.control.streams_of(ME).filter(|(_, stream)| stream.cargo[&ME] == Share::Full).count()
+        self.control.streams_of(ME).filter(|(_, stream)| stream.share == Share::Full).count()
     }
 
     fn join(&mut self, id: NodeId, zone: &str) {
@@ -105,13 +105,8 @@ impl Scene {
         let gossip = ([10, 0, 0, id.bits() as u8], 4160).into();
         let about = About { tcp_port: 4150, topology_zone: zone.to_owned(), ..About::default() };
         let peer = Peer { id, generation, renewal: 0, gossip, mesh_port: 4161 };
-        let node = Node {
-            peer,
-            state: MemberState::Alive,
-            about: Some(Arc::new(about)),
-            storage: Some(WORKS),
-            capabilities: Some(Capabilities::OWN),
-        };
+        let node =
+            Node { peer, state: MemberState::Alive, about: Some(Arc::new(about)), storage: Some(WORKS) };
         self.facts.nodes.insert(id, node);
     }
 
@@ -164,7 +159,7 @@ impl Scene {
     }
 
     fn share(&self, owner: NodeId, node: NodeId) -> Option<Share> {
-        self.stream(owner, node).map(|(_, stream)| stream.cargo[&owner])
+        self.stream(owner, node).map(|(_, stream)| stream.share)
     }
 
     fn offer(&mut self, server: NodeId, owner: NodeId) -> Result<InboundId, Refusal> {

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use bruit_gossip::NodeId;
-
 use crate::{Control, Share, StreamId, Time};
 
 /// How long a turn lasts unless it is taken again. A replica that hangs holds up the others no longer than this.
@@ -30,13 +28,12 @@ impl Control {
     /// Whether a stream may send the next piece of the `bytes` that its replica lacks.
     pub fn take_turn(&mut self, now: Time, id: StreamId, is_history: bool, bytes: u64) -> bool {
         let Some(stream) = self.streams.get(&id) else { return false };
-        let Some(&share) = stream.cargo.values().min() else { return false };
-        let node = stream.peer.id;
-        let is_awaited = |owner: &NodeId| {
-            self.lanes.get(owner).is_some_and(|lane| !lane.trials.rules_out(node))
-                && (is_history || self.lacks_heir(*owner))
+        let (node, owner, share) = (stream.peer.id, stream.owner, stream.share);
+        let is_awaited = || {
+            self.lanes.get(&owner).is_some_and(|lane| !lane.trials.rules_out(node))
+                && (is_history || self.lacks_heir(owner))
         };
-        let is_put_off = self.is_stopping() && !(self.stays(node) && stream.cargo.keys().any(is_awaited));
+        let is_put_off = self.is_stopping() && !(self.stays(node) && is_awaited());
         if self.is_stopping() && !is_history {
             self.streams.entry(id).and_modify(|stream| stream.transfer.advance(bytes));
         }

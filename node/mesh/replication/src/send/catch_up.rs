@@ -42,15 +42,14 @@ impl Sender {
             || topic.channels().iter().any(|channel| policies.order(name, channel.name().as_str()).is_some())
     }
 
-    /// Send what the replica lacks. Return the topics that are done, which are all unless it `may_wait` and has to.
+    /// Send what the replica lacks. Return the topics that are done, which are all unless it has to wait for its turn.
     pub(super) async fn catch_up(
         &self,
         mut topics: Vec<CatchUp>,
         lacking: Lacking,
-        may_wait: bool,
     ) -> io::Result<Vec<TopicKey>> {
         let mut left: u64 = topics.iter().map(CatchUp::bytes).sum();
-        let may_wait = may_wait && left > SMALL;
+        let may_wait = left > SMALL;
         let for_topics = PER_TOPIC * u32::try_from(topics.len()).unwrap_or(u32::MAX);
         let mut relayed =
             (may_wait && lacking == Lacking::Backlog).then(|| Relayed::new(&topics, for_topics));

@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{AT_A_TIME, Milestone, PER_TOPIC, Sender, catch_up::Lacking};
-use crate::{frames::put, handshake::Greeting};
+use crate::frames::put;
 
 /// Shortest and longest time between two comparisons. The interval doubles after each one, except during a drain.
 const INTERVAL: Backoff = Backoff::millis(1_000, 20_000);
@@ -63,35 +63,9 @@ struct Difference {
     history_to_send: Vec<CatchUp>,
 }
 
-/// How much a replica can be asked.
-enum Replica {
-    Current,
-    /// An earlier release says only in its greeting which unfinished messages it has. Once the rest is sent and confirmed,
-    /// it is taken to have them all.
-    Older {
-        greeted_with: Option<Inventory>,
-        retains_history: bool,
-    },
-}
-
 impl Sender {
     /// Compare until the stream ends.
-    pub(super) async fn keep_comparing(
-        &self,
-        greeting: Greeting,
-        mut answers: Receiver<Answer>,
-    ) -> io::Result<()> {
-        let mut replica = match greeting {
-            Greeting { is_current: true, topics, .. } => {
-                // It lists every retry and dead letter, and would stay for as long as the stream.
-                drop(topics);
-                Replica::Current
-            }
-            Greeting { topics, retains_history, .. } => {
-                let present = topics.into_iter().map(|(key, theirs)| (key, theirs.present)).collect();
-                Replica::Older { greeted_with: Some(Inventory(present)), retains_history }
-            }
-        };
+    pub(super) async fn keep_comparing(&self, mut answers: Receiver<Answer>) -> io::Result<()> {
         // A replica with a shorter `keep` of its own would drop the same history again and again.
         let mut history_sent = BTreeSet::new();
         let mut resting = Resting::new();
@@ -106,14 +80,12 @@ impl Sender {
             resting
                 .retain(|_, until| Instant::now() < *until && !is_awaited && !self.replication.is_draining());
             let (questions, topics) = self.questions(&resting).await;
-            let answer = self.ask(&questions, &mut replica, &mut answers).await?;
+            let answer = self.ask(&questions, &mut answers).await?;
             let Difference { backlog, history, mut backlog_to_send, mut history_to_send } =
                 self.difference(questions, answer, &history_sent, &mut resting).await;
 
-            // The first release is taken to have whatever was found lacking, so nothing may be put off.
-            let may_wait = matches!(replica, Replica::Current);
-            let mut is_withheld = may_wait && self.withhold(&mut backlog_to_send);
-            is_withheld |= may_wait && self.withhold(&mut history_to_send);
+            let mut is_withheld = self.withhold(&mut backlog_to_send);
+            is_withheld |= self.withhold(&mut history_to_send);
 
             // What is still lacking right after it was sent cannot be read here. That must not keep the stream busy.
             if has_just_sent {
@@ -129,10 +101,9 @@ impl Sender {
             if has_just_sent {
                 // The backlog is safe before the history takes its time.
                 let count = backlog_to_send.len();
-                has_just_sent =
-                    self.catch_up(backlog_to_send, Lacking::Backlog, may_wait).await?.len() == count;
+                has_just_sent = self.catch_up(backlog_to_send, Lacking::Backlog).await?.len() == count;
             } else if !history_to_send.is_empty() {
-                history_sent.extend(self.catch_up(history_to_send, Lacking::History, may_wait).await?);
+                history_sent.extend(self.catch_up(history_to_send, Lacking::History).await?);
             } else {
                 let _ = timeout(interval + PER_TOPIC * topics, wanted_sooner).await;
                 let is_behind = backlog > 0 && !self.task.is_sidelined.load(Ordering::Relaxed);
@@ -165,21 +136,10 @@ impl Sender {
     }
 
     /// Ask the replica, and wait until it has synced everything before the question.
-    async fn ask(
-        &self,
-        questions: &[Question],
-        replica: &mut Replica,
-        answers: &mut Receiver<Answer>,
-    ) -> io::Result<Answer> {
-        let with_backlog = || questions.iter().filter(|it| it.has_backlog).map(|it| it.topic.key());
-        let mut frames: Vec<Frame> = match replica {
-            Replica::Current => {
-                let asked = questions.iter().filter(|it| it.has_backlog || it.is_handed_over);
-                asked.map(|it| Frame::Ask(it.topic.key().to_string())).collect()
-            }
-            Replica::Older { .. } => Vec::new(),
-        };
-        if !questions.is_empty() && !matches!(replica, Replica::Older { retains_history: false, .. }) {
+    async fn ask(&self, questions: &[Question], answers: &mut Receiver<Answer>) -> io::Result<Answer> {
+        let asked = questions.iter().filter(|it| it.has_backlog || it.is_handed_over);
+        let mut frames = Vec::from_iter(asked.map(|it| Frame::Ask(it.topic.key().to_string())));
+        if !questions.is_empty() {
             frames.push(Frame::Audit);
         }
         let mut stream = self.flush().await?;
@@ -192,11 +152,6 @@ impl Sender {
             let by_their_keys = std::mem::take(&mut inventory.0).into_iter();
             inventory.0 =
                 by_their_keys.map(|(key, present)| (self.replication.local_key(key), present)).collect();
-        }
-        if let Replica::Older { greeted_with, .. } = replica {
-            let all =
-                || with_backlog().map(|key| (key.clone(), RangeSet::from_iter([(0, u64::MAX)]))).collect();
-            answer.synced = greeted_with.take().unwrap_or_else(|| Inventory(all()));
         }
         Ok(answer)
     }

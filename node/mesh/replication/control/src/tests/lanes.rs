@@ -46,22 +46,6 @@ fn copies_move_for_rank_only_to_a_node_that_has_stayed_a_while() {
 }
 
 #[test]
-fn once_there_are_headers_copies_move_to_a_release_that_keeps_them() {
-    let [older, upgraded] = ranked(ME);
-    let mut scene = Scene::new(&[older, upgraded]);
-    scene.node(older).capabilities = Some(Capabilities::NONE);
-    scene.complete(ME, older);
-    assert_eq!((scene.share(ME, older), scene.share(ME, upgraded)), (Some(Share::Full), None));
-
-    scene.facts.has_headers = true;
-    scene.wait(0);
-    scene.complete(ME, upgraded);
-    scene.compare(ME, upgraded, 0, 0);
-    assert_eq!(scene.share(ME, upgraded), Some(Share::Full));
-    assert_eq!(scene.standing(ME, older), ReleaseState::Released);
-}
-
-#[test]
 fn a_replica_that_alone_has_the_history_stays() {
     let [old, new] = ranked(ME);
     let mut scene = Scene::new(&[old]);
@@ -190,20 +174,14 @@ fn a_policy_gets_extra_replicas_for_which_no_publisher_waits() {
 }
 
 #[test]
-fn a_takeover_leaves_this_nodes_own_stream_alone_unless_the_replica_is_of_an_earlier_release() {
-    for (capabilities, streams) in [(Capabilities::OWN, 2), (Capabilities::NONE, 1)] {
-        let [replica] = ranked(ME);
-        let mut scene = Scene::new(&[replica]);
-        scene.node(replica).capabilities = Some(capabilities);
-        scene.complete(ME, replica);
-        scene.retire_owner(&[]);
-        assert!(scene.takes_over(Left::Backlog));
-        assert_eq!(
-            (scene.control.streams().len(), scene.share(OWNER, replica)),
-            (streams, Some(Share::Full))
-        );
-        assert_eq!(scene.control.counting().len(), streams - 1);
-    }
+fn a_takeover_leaves_this_nodes_own_stream_alone() {
+    let [replica] = ranked(ME);
+    let mut scene = Scene::new(&[replica]);
+    scene.complete(ME, replica);
+    scene.retire_owner(&[]);
+    assert!(scene.takes_over(Left::Backlog));
+    assert_eq!((scene.control.streams().len(), scene.share(OWNER, replica)), (2, Some(Share::Full)));
+    assert_eq!(scene.control.counting().len(), 1);
 }
 
 #[test]
@@ -419,22 +397,15 @@ fn a_replica_that_is_drained_does_not_push_out_one_that_lacks_history() {
 }
 
 #[test]
-fn an_earlier_release_that_would_serve_an_owner_itself_gets_none_of_its_copies() {
-    let (before, after) = (rivals(true).next().unwrap(), rivals(false).next().unwrap());
-    let cases = [
-        (before, Capabilities::NONE, true, false),
-        (after, Capabilities::NONE, true, true),
-        (before, Capabilities::NONE, false, true),
-        (before, Capabilities::OWN, true, true),
-    ];
-    for (node, capabilities, has_copies, gets_them) in cases {
+fn a_rival_that_comes_first_gets_a_stream_for_the_owner_even_before_it_has_described_itself() {
+    for (is_described, share) in [(true, Share::Full), (false, Share::Progress)] {
+        let node = rivals(true).next().unwrap();
         let mut scene = Scene::new(&[node]);
-        scene.node(node).capabilities = Some(capabilities);
+        scene.node(node).about.take_if(|_| !is_described);
         scene.retire_owner(&[]);
-        scene.facts.announced.insert(OWNER, [if has_copies { node } else { NodeId::new(77) }].into());
+        scene.facts.announced.insert(OWNER, [node].into());
         assert!(scene.takes_over(Left::Backlog));
-        assert_eq!(scene.share(OWNER, node).is_some(), gets_them);
-        assert_eq!(scene.share(ME, node), Some(Share::Full));
+        assert_eq!(scene.share(OWNER, node), Some(share));
     }
 }
 

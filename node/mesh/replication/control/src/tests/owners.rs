@@ -201,7 +201,8 @@ fn an_owner_that_has_left_is_taken_over_at_once_only_if_it_was_drained() {
         scene.set_state(OWNER, state);
         assert_eq!(scene.time_until(Scene::is_taking_over), delay);
         let silent_since = Time::ZERO;
-        assert_eq!(Vec::from_iter(scene.control.taking_over()), [(OWNER, silent_since)]);
+        assert!(scene.is_taking_over());
+        assert_eq!(scene.control.silent_since(OWNER), Some(silent_since));
     }
 }
 
@@ -278,14 +279,14 @@ fn the_stream_of_a_server_ends_with_its_life_even_if_gossip_has_yet_to_hear_of_t
 }
 
 #[test]
-fn an_earlier_release_has_to_offer_an_owner_again_once_it_would_be_taken() {
-    let old = NodeId::new(10);
-    let mut scene = Scene::new(&[old, OWNER]);
+fn a_server_that_offers_several_owners_has_to_offer_one_again_once_it_would_be_taken() {
+    let server = NodeId::new(10);
+    let mut scene = Scene::new(&[server, OWNER]);
     let owners_own = scene.offer(OWNER, OWNER).unwrap();
     let (stream, taken) =
-        scene.control.accept(Offer { server: old, generation: 1, owners: vec![old, OWNER] }).unwrap();
+        scene.control.accept(Offer { server, generation: 1, owners: vec![server, OWNER] }).unwrap();
     scene.wait(0);
-    assert!(taken == [old] && scene.control.follows(stream));
+    assert!(taken == [server] && scene.control.follows(stream));
     scene.control.inbound_ended(owners_own);
     scene.wait(0);
     assert!(!scene.control.follows(stream));
@@ -478,15 +479,15 @@ fn each_drain_of_the_last_replica_waits_until_a_current_server_has_read_its_back
         scene.wait(0);
     }
 
-    scene.node(OWNER).capabilities = Some(Capabilities::NONE);
+    scene.node(OWNER).about = None;
     scene.drain(ME);
-    assert!(!scene.control.awaits_read_back(OWNER));
+    assert!(scene.control.awaits_read_back(OWNER), "a server is asked before it has described itself");
 }
 
 #[test]
 fn a_takeover_is_awaited_while_an_owner_with_messages_is_away_and_not_due() {
     let awaited = |scene: &Scene| Vec::from_iter(scene.control.awaiting_takeover());
-    for (left, expected) in [(Left::History, vec![(OWNER, Time::ZERO)]), (Left::Events, vec![])] {
+    for (left, expected) in [(Left::History, vec![OWNER]), (Left::Events, vec![])] {
         let mut scene = with_silent_owner();
         scene.control.survey(Time::ZERO, |_| (left, false));
         assert_eq!(awaited(&scene), []);

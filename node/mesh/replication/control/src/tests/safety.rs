@@ -28,7 +28,7 @@ fn a_replica_is_complete_if_it_gets_messages_lacks_none_and_has_been_sent_the_hi
         scene.shake_hands(ME, replica);
         let (round, _) = scene.control.begin_comparison(scene.stream(ME, replica).unwrap().0);
         scene.report(ME, replica, Progress::Compared(Comparison { round, backlog, history: 0, is_final }));
-        assert_eq!(scene.control.is_complete(ME, scene.stream(ME, replica).unwrap().1), is_complete);
+        assert_eq!(scene.control.is_complete(scene.stream(ME, replica).unwrap().1), is_complete);
     }
 }
 
@@ -79,7 +79,7 @@ fn a_node_that_has_refused_is_not_counted_on_for_fifteen_seconds() {
 fn no_replica_is_complete_while_another_may_have_messages_that_this_node_has_lost() {
     let [new, former] = ranked(ME);
     let mut scene = Scene::starting(1, &[new, former], &[new, former], &[]);
-    let is_complete = |scene: &Scene| scene.control.is_complete(ME, scene.stream(ME, new).unwrap().1);
+    let is_complete = |scene: &Scene| scene.control.is_complete(scene.stream(ME, new).unwrap().1);
     scene.wait(0);
     scene.complete(ME, new);
     scene.report(ME, former, Progress::Answered { is_full: false });

@@ -19,7 +19,7 @@ impl Scene {
         for _ in 0..ms / 100 {
             for (node, rate) in rates.iter().copied() {
                 let bytes = left.get_mut(&node).unwrap();
-                let Some((id, stream)) = self.stream(ME, node).filter(|(_, it)| it.cargo[&ME] == Share::Full)
+                let Some((id, stream)) = self.stream(ME, node).filter(|(_, it)| it.share == Share::Full)
                 else {
                     continue;
                 };
@@ -137,16 +137,11 @@ fn a_stop_ends_with_the_next_start() {
 }
 
 #[test]
-fn a_replica_waits_for_its_servers_word_unless_that_is_an_earlier_release() {
+fn a_replica_waits_for_its_servers_word() {
     let (mut scene, stream) = Scene::following(&[]);
     scene.stop();
     assert_eq!(scene.fate(OWNER), Fate::Pending);
     scene.control.relieved(stream);
-    assert_eq!(scene.fate(OWNER), Fate::Safe);
-
-    let (mut scene, _) = Scene::following(&[]);
-    scene.node(OWNER).capabilities = Some(Capabilities::NONE);
-    scene.stop();
     assert_eq!(scene.fate(OWNER), Fate::Safe);
 }
 
