@@ -24,8 +24,8 @@ use tokio::sync::{mpsc, watch};
 
 use self::registrar::Registrar;
 
-pub use self::ask::{FOR_A_NODE, known_channels};
 pub use self::{
+    ask::{FOR_A_NODE, known_channels},
     lookups::{LOOKUPDS_MAX, Lookups},
     registry::Registry,
 };

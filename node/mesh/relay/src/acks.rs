@@ -5,7 +5,7 @@
 //! knows all of its policies, so it has to allow this:
 //!
 //! ```text
-//! 135 1 u16 | allowed u8        a tell, which earlier releases skip and never send
+//! 135 1 u16 | allowed u8        a tell
 //! ```
 
 const HEAD: [u8; 3] = [135, 1, 0];

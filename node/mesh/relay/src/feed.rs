@@ -27,7 +27,6 @@ use bruit_broker::{Client, Delivery, Output, Signal, Slot, Want};
 use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
-    peer::LEASES,
     relay::{Ask, InvalidRelay, Tell},
 };
 use bytes::Bytes;
@@ -94,8 +93,6 @@ pub(super) struct FarEnd {
     pub(super) owner: NodeId,
     /// What their ids begin with.
     pub(super) tag: u16,
-    /// The version of the peer protocol.
-    pub(super) version: u8,
 }
 
 #[derive(Debug)]
@@ -294,7 +291,6 @@ impl Feed {
         let alias = state.alias(owner, far_end.tag, self.tag);
         let mut inbound = state.unpark(owner, far_end).unwrap_or_else(|| Inbound::new(far_end.tag, alias));
         inbound.returned = self.channel.is_ephemeral().then(Default::default);
-        inbound.can_detach = far_end.version >= LEASES;
         let link = Link {
             far_end,
             inbound,
@@ -523,7 +519,7 @@ impl FeedState {
                 link.inbound.put(ask);
             }
             let has_credit = link.inbound.grant.outstanding() > 0;
-            if link.owes_answer && share == 0 && !has_credit && link.far_end.version >= LEASES {
+            if link.owes_answer && share == 0 && !has_credit {
                 link.inbound.put(Ask::Pass);
             }
             link.owes_answer &= share > 0 && !has_credit;

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bruit_broker::{Channel, Client, Topic};
-use bruit_gossip::{Capability, NodeId, View};
+use bruit_gossip::{NodeId, View};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -44,8 +44,6 @@ pub(super) struct Guest {
     pub(super) node: NodeId,
     pub(super) generation: u64,
     pub(super) visit: Arc<Visit>,
-    /// Whether it closes its link when it is asked to. Earlier releases do not.
-    pub(super) can_detach: bool,
     /// How many messages it had got at the last look, and when it last had any.
     pub(super) used: (u64, Instant),
 }
@@ -103,8 +101,7 @@ impl Guest {
         now >= self.used.1 + long
             && !self.visit.is_dismissed.load(Relaxed)
             && self.visit.kind() == Kind::Durable
-            && self.can_detach
-            && view.can(self.node, Capability::Invitations)
+            && view.member(self.node).is_some_and(|member| member.about.is_some())
     }
 
     fn dismiss(&self) {
@@ -134,11 +131,6 @@ impl Guests {
 
     pub(super) fn count(&self) -> usize {
         self.all.len()
-    }
-
-    /// How many would detach their deliveries if they were asked to close.
-    pub(super) fn detaching(&self) -> usize {
-        self.all.values().filter(|guest| guest.can_detach).count()
     }
 
     pub(super) fn node_of(&self, client: u64) -> Option<NodeId> {

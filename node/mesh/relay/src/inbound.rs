@@ -50,8 +50,6 @@ pub(super) struct Inbound {
     is_urgent: bool,
     /// Messages that consumers here have finished.
     pub(super) finished: u64,
-    /// Whether the owner understands [`Ask::Detach`] and [`Ask::Confirm`].
-    pub(super) can_detach: bool,
 }
 
 /// Messages that have arrived, with consecutive ids.
@@ -82,7 +80,6 @@ impl Inbound {
             asks: Vec::new(),
             is_urgent: false,
             finished: 0,
-            can_detach: false,
         }
     }
 
@@ -320,11 +317,7 @@ impl Inbound {
         for (sequence, slot) in &detached {
             let left =
                 u32::try_from(slot.deadline().saturating_sub(now)).unwrap_or(u32::MAX).saturating_add(extra);
-            self.put(match self.can_detach {
-                true => Ask::Detach { sequence: *sequence, left },
-                // To an earlier release, the message is put off until then. A late ack still finishes it.
-                false => Ask::Requeue { sequence: *sequence, delay: u64::from(left).max(1) },
-            });
+            self.put(Ask::Detach { sequence: *sequence, left });
         }
         detached
     }

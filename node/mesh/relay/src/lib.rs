@@ -57,10 +57,10 @@ use self::{
     report::Totals,
 };
 
-pub use self::resume::bookmark::Bookmark;
 pub use self::{
     feed::Confirmation,
     report::{LinkReport, PeerReport, RelayReport},
+    resume::bookmark::Bookmark,
     subscription::{NotSubscribed, Prospect, Reach, Subscription},
 };
 
@@ -173,7 +173,7 @@ impl Relays {
         self.woken.notify_one();
         let mut overdue = std::pin::pin!(closing_timeout(self, self.mesh.patience_with_all(CLOSING)));
         loop {
-            let guests = self.guests.lock().detaching();
+            let guests = self.guests.lock().count();
             let open =
                 guests + self.feeds.lock().links().filter(|(.., it)| it.state == LinkState::Open).count();
             if open == 0 || timeout(STEP, &mut overdue).await.is_ok() {

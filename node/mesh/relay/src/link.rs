@@ -114,7 +114,7 @@ pub(super) async fn run(
         Ok(None) => return Ended::Absent,
         Err(error) => return Ended::Lost(error),
     };
-    feed.open(link, FarEnd { owner: origin.owner, tag, version: send.version() }, Arc::clone(&stop.signal));
+    feed.open(link, FarEnd { owner: origin.owner, tag }, Arc::clone(&stop.signal));
     feed.set_distance(link, relays.mesh.distance(origin.at.id));
     stood();
     // The next link has the same key only if it leads to the owner or its first replica. A node has none to itself as an owner,
@@ -131,7 +131,7 @@ pub(super) async fn run(
         outcome = overdue => outcome,
     };
     if outcome.is_err() && !stop.is_asked() {
-        note_end(feed, origin, send.version());
+        note_end(feed, origin);
     }
     if outcome.is_err() && !stop.by_owner.load(Ordering::Relaxed) {
         feed.drop_parked(link);
@@ -149,11 +149,11 @@ pub(super) async fn run(
 }
 
 /// Note what an ephemeral channel still expects of an owner whose link ends.
-fn note_end(feed: &Feed, origin: &Origin, version: u8) {
+fn note_end(feed: &Feed, origin: &Origin) {
     let Some(history) = feed.history.as_ref().filter(|_| origin.owner == origin.at.id) else { return };
     let stats = feed.link_stats(origin.owner).unwrap_or_default();
     let owed = stats.waiting.saturating_add(stats.in_flight);
-    history.lock().close(origin.owner, owed, version >= messages::VERSION, Instant::now());
+    history.lock().close(origin.owner, owed, Instant::now());
 }
 
 /// Wait until links have had their time to close. On a thin line, the leases that they hand over wait behind large copies.
@@ -181,7 +181,7 @@ async fn open(relays: &Relays, feed: &Feed, origin: &Origin) -> io::Result<Optio
         zone: relays.place.zone.clone(),
     };
     let mut open = open.to_bytes();
-    let history = feed.history.as_ref().filter(|_| send.version() >= messages::VERSION);
+    let history = feed.history.as_ref();
     if let Some(history) = history {
         open.extend(messages::end_of_open(&history.lock().resuming(origin.owner, Instant::now())));
     }
@@ -193,7 +193,7 @@ async fn open(relays: &Relays, feed: &Feed, origin: &Origin) -> io::Result<Optio
             if let Some((tell, len)) = Tell::decode(&input).map_err(io::Error::other)? {
                 let is_question = input.split_to(len) == WHAT_AGE[..];
                 let Some(history) = history.filter(|_| is_question) else { return Ok(tell) };
-                let age = history.lock().age(origin.owner, Instant::now());
+                let age = history.lock().age(Instant::now());
                 send.write(messages::age(age)).await?;
                 patience.renew();
                 continue;
@@ -275,11 +275,10 @@ async fn speak(
     let mut is_closing = false;
     loop {
         if stop.is_asked() && !std::mem::replace(&mut is_closing, true) {
-            note_end(feed, origin, send.version());
+            note_end(feed, origin);
             // NSQ's consumers go with a node that stops, and get no further link from one that leaves the mesh.
             feed.begin_closing(clock.now(), link, has_successor && !relays.broker.is_handing_over());
-            let resumes = feed.history.is_some() && send.version() >= messages::VERSION;
-            if resumes && feed.is_idle() && !relays.broker.is_handing_over() {
+            if feed.history.is_some() && feed.is_idle() && !relays.broker.is_handing_over() {
                 send.write(GOODBYE.to_vec()).await?;
             }
         }

@@ -14,8 +14,7 @@ use bruit_broker::{Channel, Consumed, LEASE_MAX, Output, SubscribeError, Topic, 
 use bruit_cluster::{BulkStream, MeshLimit, RecvHalf, SendHalf};
 use bruit_gossip::NodeId;
 use bruit_wire::{
-    ChannelName, nsq,
-    peer::{LEASES, SIDECAR},
+    ChannelName,
     relay::{Ask, FINISH_MAX, OPEN_MAX, Open, Tell},
 };
 use bytes::{Buf, Bytes, BytesMut};
@@ -117,9 +116,8 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> 
         // Dropping the stream ends it. What was written is still sent.
         return Ok(());
     };
-    let (visit, can_detach) = (Arc::clone(&host.visit), send.version() >= LEASES);
-    let used = (0, Instant::now());
-    relays.guests.lock().add(Guest { node: from, generation: open.generation, visit, can_detach, used });
+    let (visit, used) = (Arc::clone(&host.visit), (0, Instant::now()));
+    relays.guests.lock().add(Guest { node: from, generation: open.generation, visit, used });
     let owner = host.visit.topic.key().owner().map(|owner| NodeId::new(owner).tag());
     host.visit.report();
     let opened =
@@ -376,13 +374,13 @@ impl<'a> Host<'a> {
                     self.visit.report();
                 }
                 let mut tells = self.visit.take_report();
-                if count > 0 && send.version() >= LEASES {
+                if count > 0 {
                     tells.extend(self.news_of_acks().into_iter().flat_map(acks::tell));
                 }
-                self.priority(send.version())
+                self.priority()
                     .into_iter()
                     .chain(state)
-                    .chain(self.notices(send.version()))
+                    .chain(self.notices())
                     .for_each(|tell| tell.put(&mut tells));
                 let has_news = count > 0 || !tells.is_empty();
                 if has_news { Poll::Ready(Some((confirms, count, tells))) } else { Poll::Pending }
@@ -391,19 +389,13 @@ impl<'a> Host<'a> {
             let mut chunks: Vec<Bytes> = Vec::with_capacity(frames.len() + 3);
             chunks.extend(confirms.map(|serial| bytes_of(Tell::Confirmed { serial }).into()));
             if count > 0 {
-                if send.version() < SIDECAR {
-                    let with_headers = frames.iter_mut().filter(|slice| nsq::has_headers(slice));
-                    with_headers.for_each(|slice| *slice = nsq::without_headers(slice).freeze());
-                }
                 let len = frames.iter().map(Bytes::len).sum::<usize>();
                 let (count, len) = (u32::try_from(count), u32::try_from(len));
                 let (Ok(count), Ok(len)) = (count, len) else {
                     return Err(io::ErrorKind::InvalidData.into());
                 };
-                if send.version() >= LEASES {
-                    let marks = suspects::tells(&frames, |it| self.visit.channel.follows_unanswered(it));
-                    chunks.extend((!marks.is_empty()).then(|| marks.into()));
-                }
+                let marks = suspects::tells(&frames, |it| self.visit.channel.follows_unanswered(it));
+                chunks.extend((!marks.is_empty()).then(|| marks.into()));
                 chunks.push(bytes_of(Tell::Messages { count, len }).into());
                 chunks.extend(frames.drain(..));
                 self.relays.count_out(from, u64::from(count));
@@ -425,10 +417,9 @@ impl<'a> Host<'a> {
     }
 
     /// The highest priority that waits, if the peer believes that messages do and has been told another one.
-    fn priority(&self, version: u8) -> Option<Tell> {
+    fn priority(&self) -> Option<Tell> {
         let (mut account, priority) = (self.account.lock(), self.visit.channel.priority());
-        let is_news =
-            account.told > 0 && account.told_priority.unwrap_or(i64::MIN) != priority && version >= LEASES;
+        let is_news = account.told > 0 && account.told_priority.unwrap_or(i64::MIN) != priority;
         is_news.then(|| Tell::Priority(*account.told_priority.insert(priority)))
     }
 
@@ -440,9 +431,9 @@ impl<'a> Host<'a> {
     }
 
     /// What the peer has to be told apart from messages and credit.
-    fn notices(&self, version: u8) -> impl Iterator<Item = Tell> {
+    fn notices(&self) -> impl Iterator<Item = Tell> {
         let mut account = self.account.lock();
-        let farewell = match version >= LEASES && !account.is_closing {
+        let farewell = match !account.is_closing {
             true if self.visit.channel.is_handing_over() => Some(Tell::Closing),
             true if self.visit.is_dismissed.load(Relaxed) => Some(Tell::Idle),
             _ => None,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | to a server that has invited this node | it is open |
 //! | to the first [`FEW`] holders of a new feed's topic, which saves the wait for gossip | it is ended as idle |
-//! | to a server of an earlier release, or for an ephemeral channel, since no invitation would come | always |
+//! | for an ephemeral channel, since no invitation would come | always |
 //! | to an owner for which consumers have parked deliveries | they are answered |
 //!
 //! An open link stays until one of its ends finds it idle.
@@ -18,7 +18,7 @@ use std::{
 use bruit_broker::Client;
 use bruit_cluster::{MeshLimit, pacing::Delay};
 use bruit_env::Backoff;
-use bruit_gossip::{Capability, ChannelHash, Interest, NodeId, View, rank};
+use bruit_gossip::{ChannelHash, Interest, NodeId, View, rank};
 use bruit_wire::{ChannelName, TopicName, invitation::Invitation};
 use tokio::time::Instant;
 
@@ -242,7 +242,7 @@ impl Fed {
                 Some(Reason::Standing)
             } else if !has_consumers {
                 None
-            } else if self.feed.is_ephemeral() || !view.can(at.id, Capability::Invitations) {
+            } else if self.feed.is_ephemeral() {
                 Some(Reason::Standing)
             } else if self.invitations.contains_key(&(*owner, at.id)) {
                 Some(Reason::Invited)

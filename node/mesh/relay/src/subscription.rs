@@ -10,7 +10,7 @@ use bruit_broker::{
     WaitState, Want,
 };
 use bruit_gossip::NodeId;
-use bruit_wire::{ChannelName, MessageId, TopicName, peer::SIDECAR, relay::GiveBack};
+use bruit_wire::{ChannelName, MessageId, TopicName, relay::GiveBack};
 use tokio::time::Instant;
 
 use super::{
@@ -130,7 +130,7 @@ impl Relays {
 
         // The worker comes from a node that had no link to this one. Finding a time takes reads.
         let channel = topic.channel_or_create(name)?;
-        let (topic, extended, age) = (Arc::clone(topic), Arc::clone(&channel), history.age(me, now));
+        let (topic, extended, age) = (Arc::clone(topic), Arc::clone(&channel), history.age(now));
         self.env.spawn.spawn(Box::pin(async move {
             let first = topic.first_younger_than(age + now.elapsed()).await;
             topic.extend_resumed(&extended, first, &consumed);
@@ -253,13 +253,9 @@ impl Subscription {
     }
 
     /// Make a message a dead letter now, and return whether that was done. It is not if the channel can have no dead
-    /// letters, or the message comes from a node that is too old to understand this.
+    /// letters.
     pub fn reject(&self, id: MessageId) -> bool {
-        let far_end = || self.feed.as_ref()?.delivery(&self.client, id).map(|(far_end, _)| far_end);
-        let is_understood = self.is_own(id) || far_end().is_some_and(|far_end| far_end.version >= SIDECAR);
-        let is_rejected = is_understood
-            && self.channel.has_dead_letters()
-            && self.give_back(id, GiveBack::Rejected).is_ok();
+        let is_rejected = self.channel.has_dead_letters() && self.give_back(id, GiveBack::Rejected).is_ok();
         self.client.requeue_count.fetch_add(u64::from(is_rejected), Ordering::Relaxed);
         is_rejected
     }

@@ -4,7 +4,7 @@
 //! 132 10 u16 | sequence u64 | attempts u16        ahead of the message, with the attempts that it comes with
 //! ```
 //!
-//! [`Tell`](bruit_wire::relay::Tell) is released and cannot grow. It reads this as `Later`, which earlier releases skip.
+//! [`Tell`](bruit_wire::relay::Tell) reads this as `Later`.
 
 use bruit_broker::{Delivery, Output};
 use bruit_wire::{

@@ -16,7 +16,7 @@ use bruit_cluster::{
     framed::{Framed, frame_of},
 };
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::{Capability, NodeId, View};
+use bruit_gossip::{NodeId, View};
 use bruit_wire::{ChannelName, TopicName, peer::Purpose};
 use parking_lot::Mutex;
 use tokio::{
@@ -58,14 +58,14 @@ enum Event {
 /// A keeper, as its ledger knows it.
 struct Link {
     grants: mpsc::Sender<Grant>,
-    /// The limits at its node. 0.6.0 does not say.
+    /// The limits at its node.
     throttle: Option<Throttle>,
 }
 
-/// The nodes that can be coordinators.
+/// The nodes that can be coordinators. One that has yet to describe itself may not be ready, and all nodes have to choose alike.
 fn candidates(view: &View) -> impl Iterator<Item = NodeId> {
-    let live = view.members().iter().filter(|member| member.is_live()).map(|member| member.peer.id);
-    live.filter(|node| view.can(*node, Capability::Throttles))
+    let live = view.members().iter().filter(|member| member.is_live());
+    live.filter(|it| it.about.is_some() || it.peer.id == view.me()).map(|member| member.peer.id)
 }
 
 fn chosen(view: &View, (topic, channel): &Queue, among: impl Iterator<Item = NodeId>) -> NodeId {

@@ -96,7 +96,7 @@ impl Participant {
         self.demand.urgent.map(|urgent| urgent.saturating_add(self.demand.in_flight))
     }
 
-    /// The tokens that it may still have. An earlier release has few, and does not say.
+    /// The tokens that it may still have.
     fn unspent_tokens(&self) -> u64 {
         self.demand.spent.map_or(0, |spent| self.tokens.saturating_sub(spent))
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, TopicName};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// Longest frame, in bytes.
 pub(crate) const FRAME_MAX: usize = 4096;
@@ -21,11 +21,9 @@ pub(crate) struct Hello {
     pub(crate) channel: ChannelName,
     /// Whose messages the keeper's part has. In a failover that is another node.
     pub(crate) owner: NodeId,
-    /// The coordinator, if the receiver is only to pass the frames on. 0.4.0 closes such a link.
-    #[serde(deserialize_with = "appended")]
+    /// The coordinator, if the receiver is only to pass the frames on.
     pub(crate) forward_to: Option<NodeId>,
     /// The limits at the keeper's node, as numbers. They apply if the coordinator has none: they may come from that node's settings.
-    #[serde(deserialize_with = "appended")]
     pub(crate) throttle: Option<[u64; 3]>,
 }
 
@@ -46,14 +44,8 @@ pub(crate) struct Demand {
     pub(crate) priority: i64,
     /// How many messages have it, if the channel has priorities.
     pub(crate) urgent: Option<u64>,
-    /// All tokens that it has used or given back. 0.3.0 does not say.
-    #[serde(deserialize_with = "appended")]
+    /// All tokens that it has used or given back, if the channel has a rate.
     pub(crate) spent: Option<u64>,
-}
-
-/// Read a field before which the frames of earlier releases end.
-fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
-    Ok(Option::deserialize(from).unwrap_or(None))
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

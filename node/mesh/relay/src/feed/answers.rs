@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bruit_broker::{Client, NotYours};
-use bruit_wire::{MessageId, peer::SIDECAR, relay::GiveBack};
+use bruit_wire::{MessageId, relay::GiveBack};
 use tokio::time::Instant;
 
 use super::Feed;
@@ -54,13 +54,7 @@ impl Feed {
     /// The client does not hold the message.
     pub(crate) fn give_back(&self, client: &Client, id: MessageId, how: GiveBack) -> Result<(), NotYours> {
         let mut state = self.state.lock();
-        let (far_end, inbound) = state.link_of(id).ok_or(NotYours::NotInFlight)?;
-        debug_assert!(how != GiveBack::Rejected || far_end.version >= SIDECAR, "it would close the link");
-        let how = if matches!(how, GiveBack::Postponed(_)) && far_end.version < SIDECAR {
-            GiveBack::Unseen
-        } else {
-            how
-        };
+        let (_, inbound) = state.link_of(id).ok_or(NotYours::NotInFlight)?;
         inbound.return_held(id.sequence(), client.id, how)?;
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
         Ok(())

@@ -64,14 +64,9 @@ impl Confirmation {
 impl Link {
     fn confirm(&mut self) -> Confirmation {
         let (sender, receiver) = oneshot::channel();
-        if self.inbound.can_detach {
-            self.confirmations.asked = self.confirmations.asked.wrapping_add(1);
-            self.confirmations.awaited.push_back(sender);
-            self.inbound.put(Ask::Confirm { serial: self.confirmations.asked });
-        } else {
-            // An earlier release cannot be asked. An open link is all that there is to know.
-            let _ = sender.send(());
-        }
+        self.confirmations.asked = self.confirmations.asked.wrapping_add(1);
+        self.confirmations.awaited.push_back(sender);
+        self.inbound.put(Ask::Confirm { serial: self.confirmations.asked });
         self.signal.wake();
         Confirmation(receiver)
     }
@@ -133,7 +128,7 @@ impl Feed {
         for client in state.consumers.iter().filter(|client| client.gives_receipts.load(Relaxed)) {
             lost.insert(client.id, link.inbound.detach(now, 0, |slot| slot.client == client.id).len() as u64);
         }
-        if parks && link.inbound.can_detach && link.inbound.in_flight() > 0 {
+        if parks && link.inbound.in_flight() > 0 {
             // This node goes on watching their time, so the server's timer runs behind, as always.
             let deliveries = link.inbound.detach(now, GRACE, |_| true);
             let parked =
@@ -182,8 +177,7 @@ impl FeedState {
     /// Take what is parked for a link that has just opened.
     pub(super) fn unpark(&mut self, owner: NodeId, far_end: FarEnd) -> Option<Inbound> {
         let parked = self.parked.remove(&owner)?;
-        // An earlier release takes the deliveries for delayed messages, and would close the link at a rejection.
-        if far_end.version < parked.far_end.version || far_end.tag != parked.far_end.tag {
+        if far_end.tag != parked.far_end.tag {
             self.lose(&parked.inbound.holders());
             return None;
         }

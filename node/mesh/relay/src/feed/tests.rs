@@ -7,7 +7,7 @@ use std::{
 
 use bruit_broker::NotYours;
 use bruit_delivery::wait_queue::{WaitQueue, WaitState};
-use bruit_wire::{nsq, peer::SIDECAR, relay::Ask};
+use bruit_wire::{nsq, relay::Ask};
 use bytes::BytesMut;
 use proptest::prelude::*;
 
@@ -370,7 +370,7 @@ proptest! {
 }
 
 fn far_end(owner: u64, tag: u16) -> FarEnd {
-    FarEnd { owner: id(owner), tag, version: SIDECAR }
+    FarEnd { owner: id(owner), tag }
 }
 
 #[test]
@@ -381,13 +381,12 @@ fn news_of_messages_gets_credit_or_else_one_pass() {
         feed.told(id(owner), Tell::State { serial: 0, limit: 0, waiting, served: false }).unwrap();
         feed.take_asks(0, id(owner)).0.map(|asks| Ask::decode(&asks).unwrap().unwrap().0)
     };
-    for (owner, version) in [(1, LEASES), (2, LEASES), (3, SIDECAR)] {
-        feed.open(id(owner), FarEnd { version, ..far_end(owner, owner as u16) }, Arc::default());
+    for owner in [1, 2] {
+        feed.open(id(owner), far_end(owner, owner as u16), Arc::default());
         feed.take_asks(0, id(owner));
     }
     assert!(matches!(answer(1, 1), Some(Ask::Credit { limit: 1, .. })));
     assert_eq!([answer(2, 1), answer(2, 9)], [Some(Ask::Pass), None]);
-    assert_eq!(answer(3, 1), None, "an earlier release");
 }
 
 #[test]

@@ -37,8 +37,6 @@ struct Log {
     heard: Instant,
     /// The messages that were announced and not finished when the owner's link ended.
     owed: u64,
-    /// When the last link ended on which an earlier release served it. That has reported no position.
-    served_until: Option<Instant>,
 }
 
 impl History {
@@ -60,16 +58,13 @@ impl History {
         let mut others = Vec::from_iter(self.owners.iter().filter(|(owner, _)| **owner != own.0));
         others.sort_by_key(|(_, log)| Reverse(log.heard));
         let others = others.into_iter().map(|(owner, log)| (*owner, &log.consumed));
-        let age_ms = bruit_broker::millis(self.age(own.0, now)) + 1;
+        let age_ms = bruit_broker::millis(self.age(now)) + 1;
         Bookmark::new(now_ms.saturating_sub(age_ms), [own].into_iter().chain(others))
     }
 
-    /// For how long the channel has wanted an owner's messages.
-    pub(crate) fn age(&self, owner: NodeId, now: Instant) -> Duration {
-        match self.owners.get(&owner).and_then(|log| log.served_until) {
-            Some(until) => now - until,
-            None => self.earlier + (now - self.began),
-        }
+    /// For how long the channel has wanted messages.
+    pub(crate) fn age(&self, now: Instant) -> Duration {
+        self.earlier + (now - self.began)
     }
 
     /// What a link tells an owner. The time before a bookmark does not count: the mesh may have had no channel then.
@@ -106,12 +101,8 @@ impl History {
     }
 
     /// Note that the link to an owner has ended while so many messages were `owed`.
-    pub(crate) fn close(&mut self, owner: NodeId, owed: u64, has_reported: bool, now: Instant) {
-        let log = self.log(owner, now);
-        log.owed = owed;
-        if !has_reported {
-            (log.consumed, log.served_until) = (Consumed::default(), Some(now));
-        }
+    pub(crate) fn close(&mut self, owner: NodeId, owed: u64, now: Instant) {
+        self.log(owner, now).owed = owed;
     }
 
     /// Give up on owners that have been away for long. Return those whose messages are missed, each with how many.
@@ -124,7 +115,7 @@ impl History {
     }
 
     fn log(&mut self, owner: NodeId, now: Instant) -> &mut Log {
-        let new = || Log { consumed: Consumed::default(), heard: now, owed: 0, served_until: None };
+        let new = || Log { consumed: Consumed::default(), heard: now, owed: 0 };
         let log = self.owners.entry(owner).or_insert_with(new);
         log.heard = now;
         log
@@ -156,7 +147,7 @@ mod tests {
     fn what_an_absent_owner_had_announced_is_missed_unless_a_replica_or_the_owner_brings_it() {
         let (now, [gone, served, back]) = (Instant::now(), [1, 2, 3].map(NodeId::new));
         let mut history = History::new(now);
-        [gone, served, back].into_iter().for_each(|owner| history.close(owner, 2, true, now));
+        [gone, served, back].into_iter().for_each(|owner| history.close(owner, 2, now));
         history.finish(served, &[1, 2], now);
         history.take_report(back, report(1), true, now);
 
@@ -164,13 +155,5 @@ mod tests {
         assert_eq!(history.review(now + AWAY_MAX, |_| false), [(gone, 2)]);
         assert_eq!(history.review(now + REMEMBERED, |owner| owner == back), []);
         assert_eq!((history.missed, history.owners.len()), (2, 1));
-    }
-
-    #[test]
-    fn an_upgraded_owner_repeats_nothing_that_its_earlier_release_has_served() {
-        let (now, hour) = (Instant::now(), Duration::from_secs(3_600));
-        let mut history = History::new(now);
-        history.close(NodeId::new(1), 0, false, now + hour);
-        assert_eq!([1, 2].map(|it| history.age(NodeId::new(it), now + 3 * hour)), [2 * hour, 3 * hour]);
     }
 }

@@ -8,15 +8,12 @@
 //!           134 length u16 | missed | ranges           a report, in postcard
 //! ```
 //!
-//! The types of [`bruit_wire::relay`] are released and cannot grow. They read these as `Later`.
+//! The types of [`bruit_wire::relay`] read these as `Later`.
 
 use std::time::Duration;
 
 use bruit_broker::Consumed;
 use serde::{Deserialize, Serialize};
-
-/// The version of the peer protocol that has all this.
-pub(crate) const VERSION: u8 = bruit_wire::peer::MOVES;
 
 const AGE: [u8; 3] = [132, 8, 0];
 pub(crate) const AGE_LEN: usize = AGE.len() + 8;
@@ -78,7 +75,7 @@ impl Report {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Resuming {
     pub(crate) consumed: Consumed,
-    /// For how long its node has had the channel without a break. Releases up to 0.7.0 do not say.
+    /// For how long its node has had the channel without a break. Zero if the open ends before it.
     pub(crate) listening: Duration,
 }
 
@@ -112,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_never_change_and_earlier_releases_skip_them() {
+    fn the_bytes_never_change_and_the_plain_decoders_skip_them() {
         let report = Report { consumed: Consumed([(0, 5), (7, 8)].into_iter().collect()), missed: 3 };
         let mut tell = Vec::new();
         report.put(&mut tell);
@@ -135,7 +132,7 @@ mod tests {
 
         let new = Resuming { listening: Duration::from_secs(3), ..Resuming::default() };
         assert_eq!(parse_end_of_open(&end_of_open(&new)), Some(new));
-        assert_eq!(parse_end_of_open(&[0]), Some(Resuming::default()), "as 0.7.0 sends it");
+        assert_eq!(parse_end_of_open(&[0]), Some(Resuming::default()), "it may end behind the ranges");
         assert_eq!(parse_end_of_open(&[]), None);
     }
 }
