@@ -7,5 +7,4 @@ pub mod health;
 pub mod json_parts;
 pub mod statsd;
 
-// Releases have offered these here.
 pub use bruit_watch::{events, watch};

@@ -85,7 +85,7 @@ pub struct Settled {
     pub done: usize,
     /// The others. To a worker, they hold no message any more.
     pub expired: Vec<String>,
-    /// Only between nodes: why nothing was done for each of those. Earlier releases do not say.
+    /// Only between nodes: why nothing was done for each of those.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fates: Vec<Fate>,
 }
@@ -157,7 +157,7 @@ impl Settled {
 
     fn fate_of(&self, receipt: &String) -> Fate {
         let place = self.expired.iter().position(|expired| expired == receipt);
-        place.map_or(Fate::Done, |place| self.fates.get(place).copied().unwrap_or(Fate::Over))
+        place.map_or(Fate::Done, |place| self.fates.get(place).copied().unwrap_or(Fate::Unknown))
     }
 }
 
@@ -201,7 +201,7 @@ impl Round {
             is_retired || is_lost || view.channel_was_deleted(queue.topic.as_str(), queue.channel.as_str())
         };
         match self.fates[receipt] {
-            // An earlier release says this of a lease that is with its issuer, too.
+            // The lease may have ended by this very answer, and only the issuer knows.
             Fate::Over if is_silent(receipt.issuer) => Fate::Unserved,
             Fate::Unknown if knows_all && is_gone() => Fate::Finished,
             // No replica inherits the leases of such a channel, and waiting would keep the worker from all other messages.

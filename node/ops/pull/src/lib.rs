@@ -32,17 +32,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::consumer::PullConsumer;
-pub use self::{
-    overlap::HeadStart,
-    resume::{InvalidProgress, Progress, Resumed},
-};
 pub use bruit_broker::Outcome;
 
 pub use self::{
     answer::{Answer, Answered, Fate, PATIENCE, Settled, Unreached},
     error_text::headline,
     errors::{ErrorLog, Failure},
+    overlap::HeadStart,
     receipt::{InvalidReceipt, Receipt},
+    resume::{InvalidProgress, Progress, Resumed},
 };
 
 /// Most consumers of this kind on a node.

@@ -46,12 +46,9 @@ use tokio::time::{Instant, sleep, timeout};
 use self::{application::Application, budget::Budget, pusher::Pusher, source::OwnNode};
 pub use self::{
     report::{PushFigures, TroubledPush},
-    source::{Pulled, Source, Terms, Wanted},
-    verdict::Status,
-};
-pub use self::{
-    source::{Declare, LastDeletion, SourceError},
+    source::{Declare, LastDeletion, Pulled, Source, SourceError, Terms, Wanted},
     subscription::Declarations,
+    verdict::Status,
 };
 
 /// The least time between two comparisons of the patterns with all topics.
@@ -145,11 +142,6 @@ impl Pushes {
     }
 
     /// Begin to push the messages of any `source`.
-    pub fn from_source(setup: Setup<'_>, env: &Env, source: Arc<dyn Source>, exit: &Exiting) -> Arc<Self> {
-        Self::from_source_with(setup, None, env, source, exit)
-    }
-
-    /// The same, for entries that may have policies.
     pub fn from_source_with(
         setup: Setup<'_>,
         declarations: Option<Declarations>,

@@ -16,14 +16,6 @@ use super::{Figures, GO_MEMORY, NodeFigures, durability_name, unix_seconds};
 use crate::json_parts::{filled, item};
 
 /// The parts of the answer, with the names of Go's memory figures if `memory` is set.
-pub fn render(
-    figures: Figures<impl IntoIterator<Item = TopicRow>>,
-    memory: bool,
-) -> impl Stream<Item = Vec<u8>> {
-    render_with(figures, memory, |_| 0)
-}
-
-/// The same with the `unclaimed_count` of each topic, for which the released rows have no field.
 pub fn render_with(
     figures: Figures<impl IntoIterator<Item = TopicRow>>,
     memory: bool,
@@ -279,7 +271,7 @@ mod tests {
     use crate::figures::example;
 
     fn written(figures: &example::Example, memory: bool) -> String {
-        example::joined(render(figures.clone(), memory))
+        example::joined(render_with(figures.clone(), memory, |_| 0))
     }
 
     fn shown(figures: &example::Example) -> Value {

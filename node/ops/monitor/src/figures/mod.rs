@@ -12,7 +12,6 @@ pub mod text;
 use std::time::SystemTime;
 
 use bruit_parts::stats::{NodeFigures, durability_name};
-// Releases have offered these here.
 pub use bruit_parts::{
     NodeParts as Sources,
     stats::{Figures, Wanted},

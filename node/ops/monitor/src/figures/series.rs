@@ -149,7 +149,7 @@ impl Series {
             omitted += more;
         }
         let (mut troubles, mut is_unsettled) = (Vec::new(), sources.watch.is_young());
-        for row in sources.watch.active_rows_for(team) {
+        for row in sources.watch.active_rows(team) {
             is_unsettled |= row.channels.iter().any(|channel| channel.unsettled);
             let found = row.troubles().filter(|_| topic.as_ref().is_none_or(|one| *one == row.topic));
             troubles.extend(found.map(|(channel, trouble)| (row.topic.clone(), channel.to_owned(), trouble)));

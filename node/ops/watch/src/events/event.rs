@@ -65,7 +65,7 @@ impl Event {
         Self { event: event.to_owned(), level, text, ..Self::default() }
     }
 
-    /// `None` for a message that is not an event. Older nodes let anybody publish to the topic.
+    /// `None` for a message that is not an event. The topic may store such ones from before it was reserved.
     pub fn parse(body: &[u8]) -> Option<Self> {
         let event: Self = serde_json::from_slice(body).ok()?;
         [&event.id, &event.event, &event.text, &event.node]

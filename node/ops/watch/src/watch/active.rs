@@ -138,13 +138,8 @@ impl Watch {
         Arc::clone(last.insert(Arc::new(active)))
     }
 
-    /// The diagnosed rows of all of them, by name. Each is made when it is asked for.
-    pub fn active_rows(&self) -> impl Iterator<Item = TopicRow> {
-        self.active_rows_for(None)
-    }
-
-    /// The same as a team sees them.
-    pub fn active_rows_for(&self, team: Option<&Team>) -> impl Iterator<Item = TopicRow> {
+    /// The diagnosed rows of all of them by name, or as a team sees them. Each is made when it is asked for.
+    pub fn active_rows(&self, team: Option<&Team>) -> impl Iterator<Item = TopicRow> {
         self.parts().into_iter().filter_map(move |(name, parts)| match team {
             None => self.diagnosed(&parts),
             Some(team) if team.sees(name.as_str()) => team.topic(self.diagnosed(&parts)?),

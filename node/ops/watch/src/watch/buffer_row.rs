@@ -15,7 +15,7 @@ pub struct Contents {
     /// For how long the oldest message has waited.
     pub oldest_ms: u64,
     pub dead_letters: u64,
-    /// What the mesh refuses and why; empty if nothing. It also tells of damage, so that nodes of 0.5.0 show that.
+    /// What the mesh refuses and why; empty if nothing. If it is `damaged`, this tells of the damage.
     pub refusal: String,
     /// Whether it has found damage on its disk that nobody has dismissed.
     pub damaged: bool,
@@ -101,7 +101,7 @@ impl Owner {
             1..=Self::IDENTITY_MAX => return Self(grant.identity.clone()),
             _ => grant.identity.clone(),
         };
-        // FNV-1a, which is the same in every release. Only administrators choose its input.
+        // FNV-1a, so that all nodes get the same. Only administrators choose its input.
         let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         Self(format!("#{:016x}", text.bytes().fold(0xcbf2_9ce4_8422_2325, step)))
     }

@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bruit_broker::millis;
 use bruit_cluster::ask::NORMAL;
-use bruit_gossip::{Capability, Member, Peer, View};
+use bruit_gossip::{Member, Peer, View};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -51,7 +51,7 @@ struct Saved {
 }
 
 fn takers(view: &View) -> impl Iterator<Item = &Member> {
-    view.members().iter().filter(|it| it.is_live() && view.can(it.peer.id, Capability::Buffers))
+    view.members().iter().filter(|it| it.is_live() && (it.about.is_some() || it.peer.id == view.me()))
 }
 
 /// The collector, unless that is this node. Nodes with lasting disks are preferred.

@@ -30,13 +30,7 @@ const CLIENTS_MAX: usize = 1000;
 const SLOWEST: usize = 3;
 
 impl Watch {
-    /// This node's part of a screen.
-    #[bruit_env::compiled_once]
-    pub async fn report(&self, wanted: &ReportQuery) -> NodeReport {
-        self.report_for(wanted, None).await
-    }
-
-    /// The same with the sums, topics and clients of a team. It still has to be [restricted](NodeReport::restrict).
+    /// This node's part of a screen. With the sums, topics and clients of a `team`, it still has to be [restricted](NodeReport::restrict).
     #[bruit_env::compiled_once]
     pub async fn report_for(&self, wanted: &ReportQuery, team: Option<&Team>) -> NodeReport {
         let mut report = NodeReport { host: self.host(), lost: self.stranded(), ..NodeReport::default() };
@@ -102,7 +96,6 @@ impl Watch {
             refusing: journal.refusing.or_else(|| ailment.clone().filter(|_| !is_stalled)),
             disk_fault: ailment.filter(|_| is_stalled),
             placement: Some(self.replication.placement()),
-            has_headers: self.broker.has_headers(),
             paused_pushes: self.pushes.paused(),
             failing_pushes: self.pushes.failing(),
             limits: (self.mesh.limits_reached().into_iter().map(LimitReached::of))
@@ -146,7 +139,7 @@ impl Watch {
     /// Add the matching topics that are busiest and fullest, and all that have trouble.
     fn add_leaders(&self, wanted: &ReportQuery, team: Option<&Team>, report: &mut NodeReport) {
         let view = self.mesh.view();
-        for row in self.active_rows_for(team) {
+        for row in self.active_rows(team) {
             if row.troubles().next().is_some() {
                 report.troubled.push(row.topic.clone());
             }

@@ -87,12 +87,6 @@ impl Outcome {
     fn lapse(&mut self, finding: Finding) {
         if finding.is_brief(self.patience_ms) { &mut self.pending } else { &mut self.findings }.push(finding);
     }
-
-    /// Note the nodes of which `is_old` says that their release does not report on this condition.
-    fn lacks(&mut self, mesh: &Snapshot, is_old: impl Fn(&NodeRow) -> bool) {
-        let old = mesh.answering().filter(|node| is_old(node));
-        self.unsettled.extend(old.map(|node| format!("{} runs a release that does not tell", node.host)));
-    }
 }
 
 impl Finding {
@@ -123,7 +117,7 @@ impl Snapshot {
         self.diagnose_under(alarms, &Policies::default());
     }
 
-    /// The same with the policies that make a backlog harmless.
+    /// Check every condition. Some `policies` make a backlog harmless.
     pub fn diagnose_under(&mut self, alarms: &Alarms, policies: &Policies) {
         self.topics.iter_mut().for_each(|topic| topic.diagnose_under(alarms, policies));
         self.name_full_line();

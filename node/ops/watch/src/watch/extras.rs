@@ -22,7 +22,7 @@ use super::{
 /// Most tiles on a screen.
 pub const TILES_MAX: usize = 24;
 
-/// What is asked of a node beside a [`ReportQuery`]. Earlier releases ignore it.
+/// What is asked of a node beside a [`ReportQuery`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Extras {

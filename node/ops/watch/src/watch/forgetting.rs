@@ -137,7 +137,7 @@ impl Watch {
     }
 }
 
-/// The node that asks for all. Up to 0.6.0 that is the same one, if any keeps copies.
+/// The node that asks for all.
 fn decider(view: &View) -> Option<NodeId> {
     let live = || view.members().iter().filter(|member| member.is_live());
     live().find(|member| keeps_copies(view, member)).or_else(|| live().next()).map(|member| member.peer.id)

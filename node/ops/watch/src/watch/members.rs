@@ -1,13 +1,8 @@
 //! What gossip tells about the members, as rows for a snapshot.
 
-use std::collections::BTreeSet;
-
-use bruit_broker::{PolicyKind, millis};
-use bruit_cluster::{
-    ask::NodeName,
-    policies::{self, capability_for},
-};
-use bruit_gossip::{Capabilities, Capability, Member, MemberState, NodeId, Peer, View};
+use bruit_broker::millis;
+use bruit_cluster::ask::NodeName;
+use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use bruit_wire::TopicName;
 
 use super::{Watch, report::Unreachable, snapshot::NodeRow};
@@ -32,13 +27,10 @@ impl Watch {
             };
             Some(NodeRow {
                 why: why.to_owned(),
-                // The first release, which is the one without SQS, may refuse a question.
-                is_silent: self.mesh.is_silent(id) && !view.lacks(id, Capability::Sqs),
+                is_silent: self.mesh.is_silent(id),
                 is_unserved,
                 keeps_copies: keeps_copies(view, member),
                 temporary_ms: view.is_temporary(id).then(|| millis(view.forget_after(id))),
-                drops_headers: view.lacks(id, Capability::Headers),
-                ignores: self.ignored_by(view, id),
                 homeless: if why.is_empty() { Vec::new() } else { self.homes_of(view, id) },
                 buffers: if id == view.me() { self.troubled_buffers() } else { Vec::new() },
                 ..row
@@ -94,23 +86,6 @@ impl Watch {
     pub(super) fn obstacle(&self) -> Option<(u64, String)> {
         let obstacle = self.mesh.obstacle().filter(|it| it.blames_network || !self.mesh.has_settled())?;
         Some((millis(obstacle.since.elapsed()), obstacle.says))
-    }
-
-    /// The policies that need a capability which a member lacks.
-    fn ignored_by(&self, view: &View, id: NodeId) -> BTreeSet<String> {
-        if view.capabilities(id).is_none_or(|known| known == Capabilities::OWN) {
-            return BTreeSet::new();
-        }
-        let all = policies::of(view, &self.config.policies);
-        let needs = |policy: &bruit_broker::Policy| {
-            let wished =
-                PolicyKind::of(&policy.key).filter(|_| policy.value != "off").and_then(PolicyKind::wished);
-            wished.or_else(|| capability_for(&policy.key, &policy.value))
-        };
-        let ignored = all.filter(|it| needs(it).is_some_and(|needed| view.lacks(id, needed)));
-        ignored
-            .map(|policy| if bruit_broker::is_route(&policy.key) { "routes".to_owned() } else { policy.key })
-            .collect()
     }
 
     /// The topics whose home a member is.

@@ -67,7 +67,7 @@ impl Request for QueuesRequest<'_> {
 pub struct QueueReport {
     pub topics: Vec<TopicRow>,
     pub remembered: Vec<LastKnown>,
-    /// The node's wall clock, in milliseconds since 1970; 0 if it does not say.
+    /// The node's wall clock, in milliseconds since 1970.
     pub now_ms: u64,
     /// The nodes whose messages it keeps.
     pub owners: Vec<Owner>,
@@ -223,7 +223,7 @@ impl Watch {
         let is_live = |id| view.member(id).is_some_and(Member::is_live);
         for At { at, value: mut report } in answers.nodes.into_iter().filter(|it| is_live(it.at.node)) {
             // It has read its clock between the request and now, which are far apart in an overload.
-            let nearest = if report.now_ms == 0 { 0 } else { report.now_ms.max(sent_ms).min(now_ms) };
+            let nearest = report.now_ms.max(sent_ms).min(now_ms);
             let skew_ms = report.now_ms.wrapping_sub(nearest).cast_signed();
             self.compare_clocks(&at.host, at.node, skew_ms);
             if let Some(earlier) = known.get(&at.node).filter(|it| it.report.started_ms != report.started_ms)

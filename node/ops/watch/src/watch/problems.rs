@@ -121,7 +121,7 @@ impl Watch {
             letters: active.dead_letters.clone(),
             ..Snapshot::default()
         };
-        here.diagnose(&self.config.alarms);
+        here.diagnose_under(&self.config.alarms, &self.broker.policies());
         here
     }
 }
@@ -168,7 +168,6 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
     let what = match finding.as_str() {
         AT_RISK => format!("{node} no longer has messages at risk"),
         "one_zone" => format!("{node} no longer has messages in one zone only"),
-        "headers_at_risk" => format!("{node} no longer has a replica that drops headers"),
         "policies_held" => format!("{node} is sure of its policies again"),
         "expiry_held" => format!("{node} no longer suspends expiry for its clock"),
         "push_paused" => format!("{node} no longer waits for its application"),

@@ -35,7 +35,7 @@ fn reason(topic: &TopicRow, row: &ChannelRow) -> Option<Reason> {
     } else if row.is_push_paused && row.unfinished() > 0 {
         Some(Reason::Push)
     } else if let Some(policy) = &row.held_back {
-        // Nodes of all releases tell it as this text.
+        // Between nodes, the row has only this text.
         Some(if policy.starts_with("rate") { Reason::Rate } else { Reason::Concurrency })
     } else if row.is_gated {
         Some(Reason::EarlierHome)

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     charts::ChartRange,
     findings::Finding,
-    rows::{ClientRow, TopicRow, add_series, brief, sum, unchanged},
+    rows::{ClientRow, TopicRow, add_series, brief, sum},
     sought::UnreadByTopic,
     tiles::{Links, Tiles},
 };
@@ -53,7 +53,7 @@ pub struct ReportQuery {
 impl Request for ReportQuery {
     type Response = NodeReport;
 
-    /// The path is that of the web UI, where all releases expect it. The response is one node's report, and no screen.
+    /// Nodes ask each other under the path of the web UI. The response is one node's report, and no screen.
     fn target(&self) -> (impl AsRef<str> + Send, String) {
         ("/ui/data", format!("wish={}", escaped(serde_json::to_string(self).unwrap_or_default())))
     }
@@ -69,9 +69,9 @@ impl Request for ReportQuery {
 #[serde(default)]
 pub struct NodeReport {
     pub sums: Sums,
-    /// Comes with the sums, except from earlier releases.
+    /// Comes with the sums.
     pub(crate) backlog: Option<Backlog>,
-    /// Whether the sums are a team's. Earlier releases always send those of all queues.
+    /// Whether the sums are a team's.
     pub(crate) is_for_team: bool,
     pub host: HostFigures,
     /// Nodes that are gone: how long ago this one last asked them, in ms, and how many messages they held then.
@@ -86,7 +86,7 @@ pub struct NodeReport {
     /// Channels with dead letters, those with most of them.
     pub(crate) letters: Vec<DeadLetters>,
     pub copies: ReplicationReport,
-    /// Comes with the sums, except from earlier releases.
+    /// Comes with the sums.
     pub(crate) lapses: Option<Lapses>,
     pub topics: Vec<TopicRow>,
     pub(crate) clients: Vec<ClientRow>,
@@ -112,7 +112,7 @@ pub struct Activity {
     pub(crate) channel: String,
     #[serde(flatten)]
     pub(crate) change: Option<Change>,
-    /// The host that got the request. Older nodes leave it to the one that asks them.
+    /// The host that got the request.
     pub node: String,
 }
 
@@ -172,7 +172,6 @@ pub struct Sums {
     pub deferred: u64,
     pub connections: u64,
     /// By how much the number of waiting messages grows; `None` if that is not known yet.
-    #[serde(default = "unchanged")]
     pub change_per_s: Option<f64>,
     /// Series of the charts.
     #[serde(serialize_with = "brief")]
@@ -210,7 +209,7 @@ impl Backlog {
 #[serde(default)]
 pub struct HostFigures {
     pub(crate) uptime_s: u64,
-    /// For how long its charts lack nothing. Earlier releases do not tell.
+    /// For how long its charts lack nothing. `None` if the node was not asked.
     pub(crate) charted_ms: Option<u64>,
     /// Whether it has not run for long enough to have rates.
     pub(crate) lacks_rates: bool,
@@ -255,10 +254,8 @@ pub struct HostFigures {
     /// The live members that it cannot reach.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) unreachable: Option<Unreachable>,
-    /// `None` for releases up to 0.4.0.
+    /// `None` if the node was not asked.
     pub(crate) placement: Option<PlacementReport>,
-    /// Whether it stores messages with headers.
-    pub(crate) has_headers: bool,
     /// The channels that it pushes, and that wait for their application.
     pub(crate) paused_pushes: Vec<TroubledPush>,
     /// Those that go on, although their last request has failed.
@@ -266,7 +263,7 @@ pub struct HostFigures {
     pub(crate) failing_pushes: Vec<TroubledPush>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) limits: Vec<LimitReached>,
-    /// `None` for earlier releases.
+    /// `None` if nothing is known of the node.
     pub(crate) guards: Option<Guards>,
     pub(crate) admission: AdmissionReport,
     pub(crate) secrets: SecretsReport,
@@ -454,20 +451,8 @@ impl NodeReport {
     /// Leave out the queues, of a node whose messages another one reports.
     pub fn forget_queues(&mut self) {
         self.sums = Sums { connections: self.sums.connections, change_per_s: Some(0.0), ..Sums::default() };
-        (self.backlog, self.letters, self.topics) = Default::default();
+        (self.backlog, self.letters, self.topics) = (Some(Backlog::empty()), Vec::new(), Vec::new());
         self.tiles.iter_mut().for_each(|tiles| *tiles = Tiles::default());
-    }
-
-    /// Its backlog. For an earlier release that is an estimate, as if it always had the dead letters that it has now.
-    pub(crate) fn take_backlog(&mut self) -> Backlog {
-        self.backlog.take().unwrap_or_else(|| {
-            let dead: u64 = self.letters.iter().map(|queue| queue.count).sum();
-            Backlog {
-                waiting: self.sums.waiting.saturating_sub(dead),
-                change_per_s: self.sums.change_per_s,
-                waited: self.sums.waited.iter().map(|all| (all - dead as f32).max(0.0)).collect(),
-            }
-        })
     }
 }
 
@@ -496,11 +481,7 @@ impl DeadLetters {
     /// Sum the dead letters of each channel, the largest first.
     pub(crate) fn merge(all: Vec<Self>, most: usize) -> Vec<Self> {
         let mut merged: BTreeMap<(String, String), Self> = BTreeMap::new();
-        for mut queue in all {
-            if queue.held_in.is_empty() {
-                // Earlier versions do not say, since they have no other names.
-                queue.held_in = format!("{}.dead", queue.channel);
-            }
+        for queue in all {
             let sum = merged.entry((queue.topic.clone(), queue.channel.clone())).or_insert_with(|| Self {
                 count: 0,
                 before: 0,

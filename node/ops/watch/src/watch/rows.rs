@@ -27,7 +27,7 @@ pub struct TopicRow {
     pub waiting: u64,
     pub message_count: u64,
     pub message_bytes: u64,
-    /// One rate under two names: older nodes send the first in `/mesh/queues` and the second in `/ui/data`.
+    /// One rate under two names. `/mesh/queues` is read by the first, and `/ui/data` by the second.
     pub in_per_s: f64,
     pub published_per_s: f64,
     /// Points for the chart, if one was asked for.
@@ -63,7 +63,7 @@ pub struct ChannelRow {
     pub in_per_s: Option<f64>,
     /// The rate at which messages leave it, in whatever way.
     pub out_per_s: f64,
-    /// The part of that which is finished, and has neither died nor expired nor was dropped. Earlier releases do not tell.
+    /// The part of that which is finished, and has neither died nor expired nor was dropped.
     pub finished_per_s: Option<f64>,
     /// The rates of failed deliveries, and of new dead letters.
     pub failed_per_s: f64,
@@ -78,7 +78,6 @@ pub struct ChannelRow {
     /// How long it has had consumers, if it has some.
     pub served_ms: Option<u64>,
     /// By how much the number of waiting messages grows; `None` if that is not known yet.
-    #[serde(default = "unchanged")]
     pub change_per_s: Option<f64>,
     /// If it is not: the same for the parts of a sum in which it is.
     #[serde(skip)]
@@ -223,7 +222,7 @@ pub struct ClientRow {
     pub(crate) in_flight: u64,
     pub(crate) finished: u64,
     pub(crate) requeued: u64,
-    /// Known only for workers, and not from earlier releases. Those tell nothing of a worker's answers.
+    /// Known only for workers.
     pub(crate) timed_out: Option<u64>,
     /// Whether it requeues too much of what it gets.
     pub(crate) fails: bool,
@@ -318,11 +317,6 @@ fn known_trouble<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Trouble>, 
     Ok(serde_json::from_value(Deserialize::deserialize(from)?).ok())
 }
 
-/// Older versions report no growth.
-pub(super) const fn unchanged() -> Option<f64> {
-    Some(0.0)
-}
-
 /// The sum of two numbers that are known.
 pub(super) fn sum(one: Option<f64>, other: Option<f64>) -> Option<f64> {
     Some(one? + other?)
@@ -349,7 +343,7 @@ impl TopicRow {
             other.waiting.max(other.depth + other.channels.iter().map(|channel| channel.depth).sum::<u64>());
         self.message_count += other.message_count;
         self.message_bytes += other.message_bytes;
-        self.in_per_s += other.in_per_s.max(other.published_per_s);
+        self.in_per_s += other.in_per_s;
         self.published_per_s = self.in_per_s;
         add_series(&mut self.published, &other.published);
         self.nodes.extend(other.nodes);
@@ -415,9 +409,8 @@ impl ChannelRow {
         self.held_back = self.held_back.take().or(other.held_back);
         self.in_per_s =
             self.in_per_s.map(|rate| rate + other.in_per_s.unwrap_or_default()).or(other.in_per_s);
-        self.finished_per_s = Some(
-            self.finished_per_s.unwrap_or(self.out_per_s) + other.finished_per_s.unwrap_or(other.out_per_s),
-        );
+        self.finished_per_s =
+            Some(self.finished_per_s.unwrap_or_default() + other.finished_per_s.unwrap_or_default());
         self.out_per_s += other.out_per_s;
         self.failed_per_s += other.failed_per_s;
         self.died_per_s += other.died_per_s;

@@ -1,10 +1,6 @@
 //! The whole mesh at one point in time: the merged reports of all nodes that answered.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-};
+use std::{cmp::Reverse, collections::BTreeMap, net::SocketAddr};
 
 use bruit_cluster::ask::NodeName;
 use bruit_gossip::{Member, MemberState, NodeId};
@@ -46,7 +42,7 @@ pub struct Snapshot {
     pub activity: Vec<Activity>,
     /// What else happened, the oldest first.
     pub events: Vec<Event>,
-    /// What was checked. Empty for a screen that has not asked for all that it takes, and from earlier releases.
+    /// What was checked. Empty for a screen that has not asked for all that it takes.
     pub conditions: Vec<Condition>,
     /// Why conditions fail.
     pub findings: Vec<Finding>,
@@ -139,7 +135,7 @@ pub struct NodeRow {
     pub(crate) rtt_us: Option<u64>,
     /// Why there are no figures; empty if there are.
     pub why: String,
-    /// Whether the last question got no response, although its release takes questions.
+    /// Whether the last question got no response.
     #[serde(skip)]
     pub(crate) is_silent: bool,
     pub sums: Sums,
@@ -160,12 +156,6 @@ pub struct NodeRow {
     /// For how long it is awaited once it is gone, if it has said that its host does not come back.
     #[serde(skip)]
     pub(crate) temporary_ms: Option<u64>,
-    /// Whether it stores copies without their headers.
-    #[serde(skip)]
-    pub(crate) drops_headers: bool,
-    /// The policies in force that its release does not know, although they need every node.
-    #[serde(skip)]
-    pub(crate) ignores: BTreeSet<String>,
     /// The topics whose home it still is, if it cannot take their publishes.
     #[serde(skip)]
     pub(crate) homeless: Vec<String>,
@@ -181,7 +171,7 @@ pub struct NodeRow {
     pub(crate) lost: u64,
     /// Round trips to other nodes, µs.
     pub(crate) trips: BTreeMap<NodeId, u64>,
-    /// Only for the map, and not from earlier releases.
+    /// Only for the map.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) links: Option<Links>,
     #[serde(skip)]
@@ -296,7 +286,7 @@ impl Snapshot {
     }
 
     /// Leave out all but the topics that are `shown`, and the names and states of the nodes. A field that is added later is left out too.
-    pub fn keep_topics(&mut self, is_shown: impl Fn(&str) -> bool) {
+    pub(crate) fn keep_topics(&mut self, is_shown: impl Fn(&str) -> bool) {
         let Self {
             now_ms,
             chart,
@@ -366,7 +356,7 @@ impl Snapshot {
             let Some(id) = node.id.parse().ok() else { continue };
             let Some(mut report) = reports.remove(&id) else { continue };
             sums.add(&report.sums);
-            node.backlog = Some(report.take_backlog());
+            node.backlog = Some(report.backlog.unwrap_or_default());
             node.sums = report.sums;
             if shown != Some(&*node.id) {
                 node.sums.forget_series();
@@ -375,8 +365,6 @@ impl Snapshot {
             (node.copies, node.lapses) = (report.copies, report.lapses);
             dead_letters.append(&mut report.letters);
             events.append(&mut report.events);
-            let unnamed = report.activity.iter_mut().filter(|change| change.node.is_empty());
-            unnamed.for_each(|event| event.node.clone_from(&node.host));
             activity.append(&mut report.activity);
             node.figures = report.host;
             for (gone, asked_ms, held) in report.lost {

@@ -1,7 +1,7 @@
 //! What a token with the permission `manage` and no scope may see of the watch. Whatever is not named here is hidden. Pure.
 //!
 //! Other nodes are told whose question it is, so that they sum, rank and cap only the team's queues. Nothing relies on that:
-//! earlier releases ignore it, and the node that was asked filters all answers again.
+//! the node that was asked filters all answers again.
 
 use std::sync::Arc;
 

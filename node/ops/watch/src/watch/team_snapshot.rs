@@ -2,14 +2,12 @@
 
 use std::{collections::BTreeSet, mem::take};
 
-use bruit_broker::Policies;
-use bruit_broker::Policy;
+use bruit_broker::{Policies, Policy};
 use bruit_config::Alarms;
 
 use super::{
     findings::{Finding, Severity, State},
     report::{NodeReport, Sums},
-    rows::TopicRow,
     snapshot::Snapshot,
     team::Team,
 };
@@ -18,7 +16,7 @@ use super::{
 const CONDITIONS: [&str; 7] = ["nodes", "disks", "publishes", "consumers", "dead_letters", "room", "buffers"];
 
 impl NodeReport {
-    /// Leave only the team's queues, clients and events. [`Snapshot::diagnose_for`] removes what is about the node.
+    /// Leave only the team's queues, clients and events. [`Snapshot::diagnose_for_team`] removes what is about the node.
     pub fn restrict(&mut self, team: &Team) {
         self.topics = take(&mut self.topics).into_iter().filter_map(|row| team.topic(row)).collect();
         self.letters.retain(|it| team.owns(&it.topic, &it.channel));
@@ -27,37 +25,17 @@ impl NodeReport {
             it.change.as_ref().is_some_and(|change| team.has_change(&it.topic, &it.channel, change))
         });
         self.events = self.events.iter().filter_map(|event| team.event(event)).collect();
+        // Sums of all queues would tell a team of those of others.
         if !self.is_for_team {
             (self.pasts, self.tiles) = Default::default();
-            // The topics on the screen are all that there is to go by.
             (self.sums, self.backlog, self.host.charted_ms) = (Sums::default(), None, Some(0));
-            self.topics.iter().for_each(|row| self.sums.add(&sums_of(row)));
         }
-    }
-}
-
-fn sums_of(topic: &TopicRow) -> Sums {
-    let channels = || topic.channels.iter();
-    Sums {
-        published_per_s: topic.published_per_s,
-        finished_per_s: channels().map(|it| it.finished_per_s.unwrap_or(it.out_per_s)).sum(),
-        waiting: topic.waiting,
-        in_flight: channels().map(|it| it.in_flight).sum(),
-        deferred: channels().map(|it| it.deferred).sum(),
-        connections: channels().map(|it| it.consumers).sum(),
-        published: topic.published.clone(),
-        ..Sums::default()
     }
 }
 
 impl Snapshot {
     /// Check the conditions for a team's queues, and leave out what it may not see. The reports have to be
     /// [restricted](NodeReport::restrict) before they are summed.
-    pub fn diagnose_for(&mut self, team: &Team, alarms: &Alarms) {
-        self.diagnose_for_team(team, alarms, &Policies::default());
-    }
-
-    /// The same [under these policies](Self::diagnose_under).
     pub fn diagnose_for_team(&mut self, team: &Team, alarms: &Alarms, policies: &Policies) {
         let refusals = self.refusals_by_shared_quotas(team);
         let owner = team.owner();

@@ -97,7 +97,7 @@ impl Watch {
         for member in before.members().iter().filter(|member| view.member(member.peer.id).is_none()) {
             let id = member.peer.id;
             let is_forgotten = self.mesh.was_written_off(id) && !self.mesh.was_unlisted(id);
-            if self.mesh.has_retired(&member.peer) || (is_forgotten && seems_retired(&before, member)) {
+            if self.mesh.has_retired(&member.peer) {
                 continue;
             }
             let heir = view.members().iter().find(|other| other.peer.gossip == member.peer.gossip);
@@ -215,7 +215,7 @@ impl Watch {
         replicas.extend(answers.missing.iter().map(|missing| missing.at.node));
         replicas.extend(view.members().iter().filter(|it| !it.is_live()).map(|it| it.peer.id));
         let mut reports = Vec::from_iter(answers.nodes.into_iter().map(|answer| answer.value));
-        reports.push(self.report(&wanted).await);
+        reports.push(self.report_for(&wanted, None).await);
         let lapses = || reports.iter().filter_map(|report| report.lapses.as_ref());
         let is_recorded = |owner: NodeId| {
             let mut incidents = lapses().flat_map(|lapses| &lapses.incidents);
@@ -298,16 +298,6 @@ impl Watch {
             }
         }
     }
-}
-
-/// Whether a member that was written off was going by itself, and runs another version. Earlier releases do not say if their
-/// drain has ended.
-fn seems_retired(view: &View, member: &Member) -> bool {
-    let about = |id| view.member(id).and_then(|member| member.about.as_deref());
-    let Some((its, own)) = about(member.peer.id).zip(about(view.me())) else { return false };
-    // A user cannot have a live member forgotten.
-    let was_going = member.state == MemberState::Alive || (its.draining && member.state != MemberState::Down);
-    was_going && its.version != own.version
 }
 
 struct Loss {

@@ -42,9 +42,6 @@ pub(super) fn agree(mesh: &Snapshot, outcome: &mut Outcome) {
         };
         outcome.findings.push(node.finding(Severity::Warn, "unguarded", says, None));
     }
-    if guarded.iter().any(Option::is_some) {
-        outcome.lacks(mesh, |node| node.figures.guards.is_none());
-    }
 }
 
 /// These are only notes. An operator has chosen the one, and anybody can cause the other, which must not fail a healthy mesh.

@@ -8,6 +8,7 @@ use super::Outcome;
 use crate::watch::{
     findings::{Finding, Severity},
     incidents::Class,
+    report::Lapse,
     snapshot::{NodeRow, Snapshot},
 };
 
@@ -20,7 +21,6 @@ pub(super) fn accounted(mesh: &Snapshot, outcome: &mut Outcome) {
 
 pub(super) fn intact(mesh: &Snapshot, outcome: &mut Outcome) {
     outcome.findings.extend(incidents(mesh, Class::Damage));
-    outcome.lacks(mesh, |node| node.lapses.is_none());
 }
 
 /// What has not been dismissed, each once. Several nodes may know of it.
@@ -62,25 +62,11 @@ pub(super) fn awaiting_failover(mesh: &Snapshot) -> BTreeSet<String> {
 
 pub(super) fn copied(mesh: &Snapshot, outcome: &mut Outcome) {
     for node in mesh.answering() {
-        let lapse = match &node.lapses {
-            Some(lapses) => lapses.at_risk.map(|lapse| (lapse.messages, Some(lapse.for_ms))),
-            // Earlier releases do not say since when.
-            None => Some((node.copies.at_risk, None)).filter(|(messages, _)| *messages > 0),
-        };
-        if let Some((messages, for_ms)) = lapse {
+        if let Some(Lapse { messages, for_ms }) = node.lapses.as_ref().and_then(|lapses| lapses.at_risk) {
             let why = confinement(mesh, node).map(|why| format!(" It {why}")).unwrap_or_default();
             let says = format!("has {} with too few copies.{why}", counted(messages, "unread message"));
-            let finding = node.finding(Severity::Warn, "at_risk", says, for_ms);
+            let finding = node.finding(Severity::Warn, "at_risk", says, Some(for_ms));
             outcome.lapse(Finding { messages: Some(messages), ..finding });
-        }
-
-        let is_replica =
-            |other: &&NodeRow| node.copies.holders.iter().any(|it| it.node.to_string() == other.id);
-        let older = mesh.nodes.iter().filter(is_replica).find(|other| other.drops_headers);
-        if let Some(older) = older.filter(|_| node.figures.has_headers) {
-            let says =
-                format!("has messages whose copies on {} lack their headers. Upgrade that node.", older.host);
-            outcome.findings.push(node.finding(Severity::Warn, "headers_at_risk", says, None));
         }
     }
 }
@@ -101,9 +87,6 @@ pub(super) fn spread(mesh: &Snapshot, outcome: &mut Outcome) {
             let says = format!("has {messages} whose copies are all in zone {}.", node.zone);
             outcome.lapse(node.finding(Severity::Warn, "one_zone", says, Some(lapse.for_ms)));
         }
-    }
-    if mesh.nodes.windows(2).any(|pair| pair[0].zone != pair[1].zone) {
-        outcome.lacks(mesh, |node| node.lapses.is_none());
     }
 }
 

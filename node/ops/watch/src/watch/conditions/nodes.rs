@@ -147,7 +147,6 @@ pub(super) fn disks(mesh: &Snapshot, outcome: &mut Outcome) {
             outcome.findings.push(node.finding(Severity::Bad, "disk_stuck", says, None));
         }
     }
-    outcome.lacks(mesh, |node| node.lapses.is_none());
 }
 
 pub(super) fn accepting(mesh: &Snapshot, outcome: &mut Outcome) {
@@ -222,12 +221,6 @@ pub(super) fn clocks(mesh: &Snapshot, outcome: &mut Outcome) {
 }
 
 pub(super) fn versions(mesh: &Snapshot, outcome: &mut Outcome) {
-    for node in mesh.answering().filter(|node| !node.ignores.is_empty()) {
-        let keys = Vec::from_iter(node.ignores.iter().map(String::as_str)).join(" and ");
-        let says = format!("runs version {}, which ignores the policy {keys}. Upgrade it.", node.version);
-        outcome.findings.push(node.finding(Severity::Warn, "ignores_policy", says, None));
-    }
-
     let mut versions: BTreeMap<&str, Vec<&NodeRow>> = BTreeMap::new();
     for node in mesh.answering().filter(|node| !node.version.is_empty()) {
         versions.entry(&node.version).or_default().push(node);

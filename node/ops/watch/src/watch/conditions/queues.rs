@@ -119,8 +119,7 @@ fn gated(row: &ChannelRow) -> String {
 
 fn failing(row: &ChannelRow) -> String {
     let named = Vec::from_iter(suspects(row.clients()).filter(|client| client.fails).map(ClientRow::name));
-    // Earlier releases only list some.
-    let failing = row.screen().map_or(0, |detail| detail.failing).max(named.len() as u64);
+    let failing = row.screen().map_or(0, |detail| detail.failing);
     // To name one of several would send people after the wrong cause.
     let culprits = match &named[..] {
         [name] if failing == 1 => name.clone(),
@@ -236,7 +235,7 @@ mod tests {
 
     fn told(snapshot: &Snapshot) -> Vec<String> {
         let mut snapshot = snapshot.clone();
-        snapshot.diagnose(&Alarms::default());
+        snapshot.diagnose_under(&Alarms::default(), &Default::default());
         snapshot.findings.into_iter().map(|finding| format!("{} {}", finding.what, finding.says)).collect()
     }
 
@@ -256,7 +255,8 @@ mod tests {
     }
 
     fn read_by(row: ChannelRow, clients: Vec<ClientRow>) -> ChannelRow {
-        let screen = Some(ChannelScreen { clients, ..ChannelScreen::default() });
+        let failing = clients.iter().filter(|it| it.fails && !it.is_for_workers()).count() as u64;
+        let screen = Some(ChannelScreen { clients, failing, ..ChannelScreen::default() });
         ChannelRow { detail: Some(ChannelDetail { screen, ..ChannelDetail::default() }), ..row }
     }
 
@@ -284,7 +284,7 @@ mod tests {
         };
         let mut topic =
             TopicRow { topic: "t".into(), channels: (0..100).map(worker).collect(), ..TopicRow::default() };
-        topic.diagnose(&Alarms::default());
+        topic.diagnose_under(&Alarms::default(), &Default::default());
         let [finding] = &of_topic(&topic)[..] else { panic!("there is not just one") };
         assert_eq!(finding.what, "t / broadcast.*#ephemeral");
         assert!(finding.says.ends_with("web.98.0000000a#ephemeral, and others have the same trouble."));
@@ -379,7 +379,7 @@ mod tests {
             Snapshot { nodes: vec![NodeRow::default(), NodeRow::default()], ..Snapshot::default() };
         mesh.nodes[0].figures.uptime_s = 60;
         mesh.nodes[1].host = "h2".into();
-        mesh.diagnose(&Alarms::default());
+        mesh.diagnose_under(&Alarms::default(), &Default::default());
         assert_eq!((mesh.findings.len(), mesh.unsettled), (0, vec!["h2".to_owned()]));
     }
 

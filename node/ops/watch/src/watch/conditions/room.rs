@@ -21,8 +21,6 @@ pub(super) fn left(mesh: &Snapshot, outcome: &mut Outcome) {
         outcome.findings.extend(node.figures.tight_keys.as_ref().map(|usage| of_keys(usage, node)));
     }
 
-    // Nodes of 0.4.0 also report those that history fills.
-    quotas.retain(|(quota, _)| quota.is_nearly_full());
     quotas.sort_by_key(|(quota, _)| Reverse((quota.refusing, quota.unfinished)));
     let mut named = BTreeSet::new();
     quotas.retain(|(quota, _)| named.insert(&quota.pattern));

@@ -24,7 +24,7 @@ fn absent(state: &str, for_ms: u64) -> NodeRow {
 fn checked(change: impl FnOnce(&mut Snapshot)) -> Snapshot {
     let mut mesh = Snapshot { now_ms: NOW, nodes: vec![node(1), node(2)], ..Snapshot::default() };
     change(&mut mesh);
-    mesh.diagnose(&Alarms::default());
+    mesh.diagnose_under(&Alarms::default(), &Default::default());
     mesh
 }
 
@@ -73,13 +73,6 @@ fn a_lapse_is_unsafe_at_once_and_a_finding_when_it_lasts() {
         assert_eq!(broken(&mesh), ["nodes", "served", "copies", "zones"].map(|name| (name, state)));
         assert_eq!(codes(&mesh).len(), 4);
     }
-}
-
-#[test]
-fn an_earlier_release_is_taken_at_its_word_and_not_beyond() {
-    let mesh = checked(|mesh| (mesh.nodes[1].lapses, mesh.nodes[1].copies.at_risk) = (None, 7));
-    assert_eq!(told(&mesh), ["h2 has 7 unread messages with too few copies."]);
-    assert!(broken(&mesh).contains(&("disks", State::Unsettled)));
 }
 
 #[test]
