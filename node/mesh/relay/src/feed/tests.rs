@@ -73,6 +73,8 @@ impl Model {
                 }
                 Ask::Finish { count, .. } => self.finished += u64::from(count),
                 Ask::GiveBack { .. } => self.backlog += 1,
+                // The owner has no other link to offer its messages to.
+                Ask::Pass => {}
                 other => panic!("{other:?}"),
             }
         }
