@@ -9,23 +9,22 @@ use super::{
     beginnings::Beginnings,
     known_replays::{ByChannel, KnownReplays},
     record::{OPTIONAL, PAD},
-    segment::{FORMAT, FORMATS, LATER},
+    segment::{FORMAT, FORMATS},
 };
 
 const MAGIC: [u8; 8] = *b"bruitchk";
 const HEADER_LEN: usize = 24;
-/// The part that names the listed segments with headers. A start reads only the index of such a segment, so without this
-/// part a version that does not know headers would open the directory, and skip those messages.
+/// The part that names the listed segments with headers. A start reads only their indexes, which do not say that.
 const PART_WITH_HEADERS: u8 = 1;
-/// The part with the length of each [retry and lease](HeldRange::is_timed), in the order of the file. Every release skips it.
+/// The part with the length of each [retry and lease](HeldRange::is_timed), in the order of the file.
 const PART_LENGTHS: u8 = OPTIONAL | 3;
-/// The part with the topics' [floors](EncodedTopics::set_floor). Every release skips it.
+/// The part with the topics' [floors](EncodedTopics::set_floor).
 const PART_FLOORS: u8 = OPTIONAL | 4;
-/// The part with the channels' [`Beginnings`]. Every release skips it.
+/// The part with the channels' [`Beginnings`].
 const PART_BEGINNINGS: u8 = OPTIONAL | 5;
-/// The part with the topics that are [in doubt](crate::doubts). Every release skips it.
+/// The part with the topics that are [in doubt](crate::doubts).
 const PART_DOUBTS: u8 = OPTIONAL | 6;
-/// The part with the channels' [`KnownReplays`]. Every release skips it.
+/// The part with the channels' [`KnownReplays`].
 const PART_REPLAYS: u8 = OPTIONAL | 7;
 
 /// The state from which replay starts.
@@ -213,7 +212,6 @@ impl Checkpoint {
         bytes.extend_from_slice(&encoded.bytes);
 
         let with_headers = Vec::from_iter(segments.iter().filter(|it| it.has_headers).map(|it| it.number));
-        let format = if with_headers.is_empty() { FORMAT } else { LATER };
         if !with_headers.is_empty() {
             put_part(&mut bytes, PART_WITH_HEADERS, &with_headers);
         }
@@ -237,7 +235,7 @@ impl Checkpoint {
 
         let len = (bytes.len() - HEADER_LEN) as u64;
         bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&format.to_le_bytes());
+        bytes[8..12].copy_from_slice(&FORMAT.to_le_bytes());
         bytes[16..24].copy_from_slice(&len.to_le_bytes());
         let crc = Self::crc(&bytes);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
@@ -375,9 +373,9 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_of_format_1_never_changes() {
+    fn the_layout_never_changes() {
         let bytes = sample().encode();
-        assert_eq!(&bytes[..12], b"bruitchk\x01\0\0\0");
+        assert_eq!(&bytes[..12], b"bruitchk\x02\0\0\0");
         assert_eq!(&bytes[HEADER_LEN..], b"\x09\x04\x4d\x01\x08\xcd\xd7\x02\x80\x80\x04\xe0\xd4\x03\x01\x01t\xac\x02\xac\x02\x01\x03\xab\x02\xe8\x07\x01\x01c\xc8\x01\x00\x01\x64\x02\x05\x03\x01\xfa\x01\x84\x02\x06");
     }
 
@@ -395,7 +393,7 @@ mod tests {
     }
 
     /// Decode a checkpoint of `format` with `more` appended to what this version writes.
-    fn newer(format: u8, more: &[u8]) -> Result<Checkpoint, CheckpointError> {
+    fn rewritten(format: u8, more: &[u8]) -> Result<Checkpoint, CheckpointError> {
         let mut bytes = sample().encode();
         bytes.extend(more);
         bytes[8] = format;
@@ -408,19 +406,20 @@ mod tests {
 
     #[test]
     fn a_format_that_is_not_read_is_told_apart_from_damage() {
-        assert_eq!(newer(2, b""), Ok(sample()));
-        assert_eq!(newer(3, b""), Err(CheckpointError::OtherFormat(3)));
+        assert_eq!(rewritten(1, b""), Ok(sample()));
+        assert_eq!(rewritten(2, b""), Ok(sample()));
+        assert_eq!(rewritten(3, b""), Err(CheckpointError::OtherFormat(3)));
     }
 
     #[test]
     fn parts_of_a_newer_version_are_left_out_if_they_may_be() {
-        assert_eq!(newer(2, b"\x41\x03\0\0\0why\x42\0\0\0\0"), Ok(sample()));
+        assert_eq!(rewritten(2, b"\x41\x03\0\0\0why\x42\0\0\0\0"), Ok(sample()));
         let owners = b"\x41\x03\0\0\0why\x02\x06\0\0\0owners";
-        assert_eq!(newer(2, owners), Err(CheckpointError::UnknownPart(2)));
+        assert_eq!(rewritten(2, owners), Err(CheckpointError::UnknownPart(2)));
         for cut in 9..owners.len() {
-            let read = newer(2, &owners[..cut]);
+            let read = rewritten(2, &owners[..cut]);
             assert_eq!(read, Err(CheckpointError::Damaged), "cut at {cut}");
         }
-        assert_eq!(newer(2, b"\x41\xff\xff\xff\xff"), Err(CheckpointError::Damaged));
+        assert_eq!(rewritten(2, b"\x41\xff\xff\xff\xff"), Err(CheckpointError::Damaged));
     }
 }

@@ -75,9 +75,4 @@ impl Op {
             _ => self.encode().1,
         }
     }
-
-    /// Whether the first release would misread the change.
-    pub(crate) const fn is_later(self) -> bool {
-        matches!(self, Self::ChannelCreated { follows: false, .. })
-    }
 }

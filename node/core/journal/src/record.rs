@@ -139,16 +139,6 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// As [`NewRecord::is_later`].
-    pub(crate) fn is_later(&self) -> bool {
-        match self {
-            Self::Redelivered { .. } => true,
-            Self::Requeued { held, .. } => held.size > HELD_LEN,
-            Self::Control { op, .. } => op.is_later(),
-            _ => self.has_headers(),
-        }
-    }
-
     /// Whether it holds messages with headers.
     pub fn has_headers(&self) -> bool {
         matches!(self, Self::Messages { frames, .. } if nsq::has_headers(frames))
@@ -286,16 +276,6 @@ impl NewRecord<'_> {
     /// The name of the topic that the record is about; empty if it is about none.
     pub fn topic(&self) -> &str {
         self.names().0
-    }
-
-    /// Whether the first release would read it as damage, or wrongly.
-    pub(crate) fn is_later(&self) -> bool {
-        match self {
-            Self::Redelivered { .. } => true,
-            Self::Requeued { held, .. } => has_lengths(held),
-            Self::Control { op, .. } => op.is_later(),
-            _ => self.has_headers(),
-        }
     }
 
     /// Whether it holds messages with headers.

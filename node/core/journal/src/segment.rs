@@ -6,10 +6,8 @@ use bruit_env::ALIGNMENT;
 
 /// Offset of the first record, bytes.
 pub const FIRST_RECORD: u64 = ALIGNMENT as u64;
-/// The format of written files, unless their content needs [`LATER`].
-pub(crate) const FORMAT: u32 = 1;
-/// The format of a segment with records that the first release does not know.
-pub(crate) const LATER: u32 = 2;
+/// The format of the files that this version writes.
+pub(crate) const FORMAT: u32 = 2;
 /// The formats that this version reads. A directory with files of any other format is refused.
 pub const FORMATS: RangeInclusive<u32> = 1..=2;
 
@@ -147,7 +145,7 @@ mod tests {
     fn the_front_block_never_changes() {
         let header = SegmentHeader { number: 0x0102_0304, stamp: 0x1122_3344_5566_7788, blocks: 0x4000 };
         let block = header.encode(FORMAT);
-        let golden = b"bruitjnl\x01\0\0\0\0\x40\0\0\x04\x03\x02\x01\0\0\0\0\x88\x77\x66\x55\x44\x33\x22\x11";
+        let golden = b"bruitjnl\x02\0\0\0\0\x40\0\0\x04\x03\x02\x01\0\0\0\0\x88\x77\x66\x55\x44\x33\x22\x11";
         assert_eq!(block[..32], golden[..]);
         assert!(block[HEADER_LEN..].iter().all(|&byte| byte == 0));
         assert_eq!(SegmentHeader::parse(&block), Front::Segment(header));

@@ -17,7 +17,7 @@ use super::{
     checkpoint::SealedSegment,
     index::Run,
     record::{Found, IndexRun, NewRecord, RawRecord, Record, Span, Walk},
-    segment::{FIRST_RECORD, FORMAT, LATER, SegmentHeader, segment_name},
+    segment::{FIRST_RECORD, FORMAT, SegmentHeader, segment_name},
     segment_index::SegmentIndex,
     spares::Spare,
     store::Store,
@@ -47,10 +47,6 @@ pub struct Writer {
 /// The segment that is being written.
 struct Active {
     header: SegmentHeader,
-    /// The format that the front block names.
-    format: u32,
-    /// The format that the appended records need.
-    needed: u32,
     /// Whether a record with headers was appended.
     has_headers: bool,
     file: Arc<dyn DiskFile>,
@@ -138,7 +134,7 @@ impl Writer {
         let len = record.encoded_len() as u64;
         let active = self.active.as_mut().ok_or(Full::Roll)?;
         let offset = active.room_for(len)?;
-        active.expect(record.is_later(), record.has_headers());
+        active.has_headers |= record.has_headers();
         record.encode(active.header.stamp, &mut active.buffer);
         Ok((offset, len))
     }
@@ -158,7 +154,7 @@ impl Writer {
         let len = incoming.encoded_len(topic.as_str()) as u64;
         let active = self.active.as_mut().ok_or(Full::Roll)?;
         let offset = active.room_for(len)?;
-        active.expect(record.is_later(), record.has_headers());
+        active.has_headers |= record.has_headers();
         incoming.encode(topic.as_str(), active.header.stamp, &mut active.buffer);
         let (segment, offset, len) = (active.header.number, place(offset), place(len));
         if let Record::Messages { span, due, .. } = *record {
@@ -293,8 +289,6 @@ impl Writer {
         self.store.begin(&file);
         Ok(Active {
             header,
-            format: FORMAT,
-            needed: FORMAT,
             has_headers: false,
             file,
             capacity: spare.len,
@@ -363,27 +357,7 @@ impl Active {
         if offset + len > self.capacity && offset > FIRST_RECORD { Err(Full::Roll) } else { Ok(offset) }
     }
 
-    const fn expect(&mut self, is_later: bool, has_headers: bool) {
-        self.has_headers |= has_headers;
-        if is_later {
-            self.needed = LATER;
-        }
-    }
-
-    /// Have the front block name the format that the records need. It is durable before any of them is written, so that
-    /// a release which cannot read them refuses the segment.
-    async fn raise_format(&mut self) -> io::Result<()> {
-        let mut front = AlignedBuf::with_capacity(ALIGNMENT);
-        front.extend_from_slice(&self.header.encode(self.needed));
-        self.file.write_at(0, front, true).await.1?;
-        self.format = self.needed;
-        Ok(())
-    }
-
     async fn write(&mut self, sync: bool) -> io::Result<()> {
-        if self.needed > self.format {
-            self.raise_format().await?;
-        }
         let end = self.end();
         debug_assert!(self.base.is_multiple_of(ALIGNMENT as u64), "a write begins within a block");
         debug_assert!(

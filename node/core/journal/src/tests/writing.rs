@@ -7,8 +7,8 @@ use bruit_wire::TopicKey;
 use super::{
     super::{
         Opened, Run, RunList, open,
-        record::{NewRecord, Op, Redelivery, Span},
-        segment::{FIRST_RECORD, FORMAT, FileKind, LATER, kind_of, segment_name},
+        record::{NewRecord, Op, Span},
+        segment::{FIRST_RECORD, FORMAT, FileKind, kind_of, segment_name},
         writer::{Full, Writer},
     },
     MemoryDisk, frames,
@@ -67,30 +67,10 @@ fn spares(disk: &MemoryDisk) -> usize {
 }
 
 #[tokio::test]
-async fn a_segment_names_the_format_that_its_records_need() {
-    let span = Span { first: 1, count: 1 };
-    let given =
-        NewRecord::Redelivered { topic: "t", channel: "c", redeliveries: &[Redelivery { span, due: 0 }] };
-    let created = |follows| NewRecord::Control {
-        topic: "t",
-        channel: "c",
-        op: Op::ChannelCreated { first: 1, follows },
-        number: 1,
-    };
-    for (record, format) in [(given, LATER), (created(false), LATER), (created(true), FORMAT)] {
-        let disk = MemoryDisk::default();
-        let mut journal = writing(&disk).await;
-        let named = |number| u32::from(disk.files()[&segment_name(number)][8]);
-        append(&mut journal.writer, 1, 3).unwrap();
-        journal.writer.commit(true).await.unwrap();
-        assert_eq!(named(1), FORMAT);
-        journal.writer.append(&record).unwrap();
-        journal.writer.commit(false).await.unwrap();
-        assert_eq!(named(1), format, "{record:?}");
-        journal.writer.roll().await.unwrap();
-        assert_eq!(named(2), FORMAT, "the next one needs it no more");
-        assert_eq!(found(&disk).await, (vec![1, 2, 3], Vec::new()));
-    }
+async fn a_segment_names_its_format_before_it_has_a_record() {
+    let disk = MemoryDisk::default();
+    let _journal = writing(&disk).await;
+    assert_eq!(disk.files()[&segment_name(1)][8..12], FORMAT.to_le_bytes());
 }
 
 #[tokio::test]
