@@ -111,7 +111,6 @@ impl Topic {
         let numbers = numbers.difference(&self.cancelled());
         let count = if numbers.is_empty() { 0 } else { channel.redeliver(&numbers, 0, false) };
         if count > 0 {
-            self.note_redeliveries(channel);
             let (topic, channel) = (self.name(), channel.name());
             tracing::info!(count, "{topic}/{channel} gets messages back that an outdated policy had dropped");
         }

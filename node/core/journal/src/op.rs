@@ -19,8 +19,8 @@ pub enum Op {
     ChannelDeleted { mark: u64 },
     /// The channel stops delivering, or resumes.
     ChannelPaused { paused: bool },
-    /// The channel was asked to deliver finished messages again. Older versions read this as `ChannelPaused`, so it
-    /// repeats whether the channel is paused.
+    /// Only read: journals and copies from 0.7.0 and earlier have it beside each replay. It counts as a change, and repeats
+    /// whether the channel is paused.
     ChannelReplayed { paused: bool },
     /// The channel's messages below `end` are dropped.
     ChannelEmptied { end: u64 },

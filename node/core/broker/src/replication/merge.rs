@@ -63,7 +63,6 @@ impl Broker {
         let mut resumed = self.reopen(topic, theirs, &is_deleted)?;
         resumed.extend(self.resume_replays(topic, theirs, is_deleted).await?);
         self.learn_leases(topic, theirs, &ours);
-        resumed.iter().for_each(|channel| topic.note_redeliveries(channel));
         // A redriven message must be safe in its channel before it leaves the dead letters. An interrupted merge may have queued it.
         let has_redriven = |name| is_dead_letter_channel(name) && !theirs.redriven(name).is_empty();
         if !resumed.is_empty() || theirs.channels.keys().any(has_redriven) {

@@ -192,8 +192,6 @@ impl Broker {
         let messages = if dry {
             ranges.count()
         } else {
-            // Other nodes may know only that the channel was done with them.
-            topic.note_redeliveries(to);
             self.hand_over(from, to, &ranges, rate).await.map_err(|why| io::Error::other(why.to_string()))?
         };
         Ok(Picked { messages, next_ms, ..Picked::default() })

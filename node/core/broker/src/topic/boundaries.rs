@@ -176,13 +176,10 @@ impl Topic {
         let is_new = self.channel(name.as_str()).is_none();
         let unwanted = self.cancelled().union(removed.clone());
         let channel = self.channel_or_create_at(name, first, &unwanted, u64::MAX)?;
-        if is_new && self.with_tail(|tail| tail.run_from(first).is_some()) {
+        if is_new && !self.key.is_replica() && self.with_tail(|tail| tail.run_from(first).is_some()) {
             // A replica may have these messages, and begin the same channel behind them. It would call them finished.
-            self.note_redeliveries(&channel);
-            if !self.key.is_replica() {
-                let end = self.stage.lock().next();
-                channel.note_backlog(end);
-            }
+            let end = self.stage.lock().next();
+            channel.note_backlog(end);
         }
         self.extend_channel(&channel, first..channel.began(), removed);
         channel.note_beginning();
@@ -200,8 +197,6 @@ impl Topic {
         if missed.is_empty() {
             return;
         }
-        // A replica that knows only where the channel began would call these messages finished.
-        self.note_redeliveries(channel);
 
         // Reclaim asks the channels what they need, and must not act on an answer from before this.
         let _core = self.core.lock();
@@ -226,6 +221,7 @@ impl Topic {
                 channel.restore(&Run { span, ..run }, Some(&RangeSet::default()), false);
             }
         }
+        // A replica that knows only where the channel began would call these messages finished.
         channel.note_earlier_messages(&RangeSet::from_iter([numbers]));
         self.shared.has_backdated.store(true, Ordering::Relaxed);
     }

@@ -207,9 +207,6 @@ impl Topic {
         let (ranges, next_ms) = self.select(wanted).await?;
         let ranges = ranges.difference(&self.cut_by_quota());
         let messages = channel.redeliver(&ranges, rate, dry);
-        if !ranges.is_empty() && !dry {
-            self.note_redeliveries(channel);
-        }
         Ok(Picked { messages, next_ms, ..Picked::default() })
     }
 

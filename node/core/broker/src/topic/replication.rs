@@ -7,18 +7,16 @@ use bruit_delivery::{
     tail::{Committed, Returned},
 };
 use bruit_journal::{
-    LEFT_OUT, Op, Run,
+    LEFT_OUT, Run,
     admission::Refused,
     checkpoint::TopicState,
     known_replays::{ByChannel, KnownReplays},
     ranges::RangeSet,
-    replicas::CHANGES_MAX,
     store::ReadBack,
 };
 use bruit_wire::ChannelName;
 
 use super::Topic;
-use crate::channel::Channel;
 
 /// A higher number from another node is not believed: ids have 48 bits, and the topic needs room to go on.
 const NEXT_MAX: u64 = (1 << 47) + (1 << 46);
@@ -36,20 +34,6 @@ impl Topic {
     /// The number of the topic's latest change.
     pub(crate) fn last_change(&self) -> u64 {
         self.core.lock().change
-    }
-
-    /// Record a replay as releases up to 0.5.0 need it after a rollback: as a change that is numbered by the time, so that it
-    /// comes after whatever replicas did before they heard of it.
-    pub(crate) fn note_redeliveries(&self, channel: &Channel) {
-        if self.key.is_replica() {
-            return;
-        }
-        let mut core = self.core.lock();
-        // A clock may be very wrong, and no node makes that many changes: this is the year 2109.
-        let time = self.shared.clock.wall().min(1 << 42);
-        self.shared.commits.pass_change(time * CHANGES_MAX);
-        let paused = channel.stats().paused;
-        self.change(&mut core, Some(channel.name()), Op::ChannelReplayed { paused });
     }
 
     /// Finish what consumers of a channel have finished at another node, which has heard of `their_replays`, and

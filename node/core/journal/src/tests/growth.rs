@@ -202,6 +202,20 @@ async fn a_record_of_a_newer_version_is_left_out_if_that_loses_nothing_and_refus
 }
 
 #[tokio::test]
+async fn a_stored_change_beside_a_replay_says_whether_its_channel_is_paused() {
+    // Such a change is numbered by the time.
+    let number = 1_797_501_235_000 << 16;
+    let op = Op::ChannelPaused { paused: true };
+    let change = NewRecord::Control { topic: "orders", channel: "billing", op, number };
+    let opened = opened_with(&change, 4, |bytes| bytes[HEADER + "ordersbilling".len()] = 1).await.unwrap();
+
+    assert_eq!(opened.report.damages, Vec::<String>::new());
+    let orders = states(&opened).into_iter().find(|topic| topic.name == "orders").unwrap();
+    assert_eq!((orders.control, orders.channels[1].paused), (number, true));
+    assert_eq!(Op::decode(7, 1, 1), Some(Op::ChannelReplayed { paused: true }));
+}
+
+#[tokio::test]
 async fn entries_that_have_grown_are_read_as_far_as_they_are_known() {
     let spans = [Span { first: 7, count: 1 }, Span { first: 9, count: 1 }];
     let finished = NewRecord::Finished { topic: "orders", channel: "billing", spans: &spans };
