@@ -78,16 +78,17 @@ impl Broker {
     ) -> Result<(Arc<Self>, Tasks, RecoveryReport), OpenError> {
         let Opening { env, dir, node, limits, journal, latency, copies, numbering } = opening;
         let clock = Clock::start(Arc::clone(&env.wall));
-        let (opened, mut notes) = bruit_journal::open_with_notes(&journal, dir, env.clone()).await?;
         let bruit_journal::Opened {
             mut recovered,
+            beginnings,
+            mut replays,
             replicas: kept,
             report,
             store,
             writer,
             replay_from,
             fallback_from,
-        } = opened;
+        } = bruit_journal::open(&journal, dir, env.clone()).await?;
         let numbering =
             if store.segments_with_bad_blocks().is_empty() { numbering } else { numbering.with_gap() };
         recovered.topics.iter_mut().for_each(|topic| numbering.apply(topic));
@@ -145,14 +146,8 @@ impl Broker {
         let broker = Arc::new(Self::new(Arc::clone(&shared), floors, checkpoints, kept));
         for topic in recovered.topics {
             let Ok(name) = TopicName::new(&topic.state.name) else { continue };
-            let replays = notes.replays.remove(name.as_str()).unwrap_or_default();
-            broker.topics.insert(Topic::recovered_with(
-                name.into(),
-                &shared,
-                topic,
-                &notes.beginnings,
-                replays,
-            ));
+            let replays = replays.remove(name.as_str()).unwrap_or_default();
+            broker.topics.insert(Topic::recovered(name.into(), &shared, topic, replays, &beginnings));
         }
         let committer = Committer::new(Arc::clone(&broker), writer, exit.clone());
         let committed = env.spawn.watched(committer.run());

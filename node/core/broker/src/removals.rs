@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bruit_journal::ranges::RangeSet;
+use bruit_journal::{beginnings::Beginnings, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicKey};
 
 use crate::{channel::Channel, floors::Reach, registry::Broker, topic::Topic};
@@ -47,7 +47,13 @@ impl Broker {
     pub async fn remove_from_replica(&self, key: &TopicKey, missed: &[Missed], lasting: &[ChannelName]) {
         let Some(recovered) = self.replicas.lock().recovered(key) else { return };
         let replays = self.replicas.lock().known_replays(key);
-        let copies = Unserved(Topic::recovered(key.clone(), self.shared(), recovered, replays));
+        let copies = Unserved(Topic::recovered(
+            key.clone(),
+            self.shared(),
+            recovered,
+            replays,
+            &Beginnings::default(),
+        ));
         let served = self.served.get(key.as_str());
         // The deletion of a topic may take its channels along, and leave their later messages to the next one. So they are
         // emptied first.

@@ -31,16 +31,12 @@ mod tests;
 pub mod upkeep;
 pub mod writer;
 
-pub use self::open::{ChannelNotes, open_with_notes};
-pub use self::replicas::Replicas;
 pub use self::{
     config::{Durability, DurabilityRule, JournalConfig, matches},
-    open::{OpenError, RecoveryReport},
-};
-pub use self::{
     index::{LEFT_OUT, READ_OVERHEAD, Run, RunList, SCATTERED},
-    open::{Opened, open, open_with_beginnings},
+    open::{OpenError, Opened, RecoveryReport, open},
     record::{Held, NewRecord, Op, Redelivery, Span},
+    replicas::Replicas,
     store::Store,
     writer::Writer,
 };

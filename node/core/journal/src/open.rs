@@ -80,6 +80,10 @@ pub enum OpenError {
 pub struct Opened {
     /// The state that the journal describes.
     pub recovered: Recovered,
+    /// Where its channels began.
+    pub beginnings: Beginnings,
+    /// The replays that its channels have heard of, by topic.
+    pub replays: BTreeMap<String, ByChannel>,
     /// Copies of other nodes' topics.
     pub replicas: Replicas,
     /// What recovery found in the directory.
@@ -102,40 +106,8 @@ pub struct Opened {
 ///
 /// # Errors
 /// Disk errors, and files that only a newer version can read. Damage is not an error: it is counted and named.
-pub async fn open(config: &JournalConfig, dir: PathBuf, env: Env) -> Result<Opened, OpenError> {
-    open_with_notes(config, dir, env).await.map(|(opened, _)| opened)
-}
-
-/// Like [`open`], and also return where the recovered channels began.
-///
-/// # Errors
-/// As for [`open`].
-pub async fn open_with_beginnings(
-    config: &JournalConfig,
-    dir: PathBuf,
-    env: Env,
-) -> Result<(Opened, Beginnings), OpenError> {
-    open_with_notes(config, dir, env).await.map(|(opened, notes)| (opened, notes.beginnings))
-}
-
-/// What the journal knows of the recovered channels beside their state.
-#[derive(Debug)]
-pub struct ChannelNotes {
-    pub beginnings: Beginnings,
-    /// By topic.
-    pub replays: BTreeMap<String, ByChannel>,
-}
-
-/// Like [`open`], and also return the [`ChannelNotes`].
-///
-/// # Errors
-/// As for [`open`].
 #[bruit_env::compiled_once]
-pub async fn open_with_notes(
-    config: &JournalConfig,
-    dir: PathBuf,
-    env: Env,
-) -> Result<(Opened, ChannelNotes), OpenError> {
+pub async fn open(config: &JournalConfig, dir: PathBuf, env: Env) -> Result<Opened, OpenError> {
     let store = Arc::new(Store::new(env, dir, config.segment_size));
     let mut opening = Opening::new(Arc::clone(&store));
     let mut files = opening.list().await?;
@@ -165,15 +137,15 @@ pub async fn open_with_notes(
         tracing::warn!("left out {left_out} records that only a newer version of bruit knows");
     }
     let replicas = Replicas::new(replay.take_replicas());
-    let notes =
-        ChannelNotes { beginnings: std::mem::take(&mut replay.beginnings), replays: replay.known_replays() };
+    let beginnings = std::mem::take(&mut replay.beginnings);
+    let replays = replay.known_replays();
     let recovered = replay.finish();
     report.segments = store.usage().0;
     store.sealed_below(u64::MAX).iter().for_each(|segment| store.spares.note_used(segment.end));
     report.topics = recovered.topics.len() as u64;
     let writer = Writer::new(Arc::clone(&store), files.next_number());
     let fallback_from = files.checkpoints.iter().copied().rfind(|number| *number < replay_from).unwrap_or(0);
-    Ok((Opened { recovered, replicas, report, store, writer, replay_from, fallback_from }, notes))
+    Ok(Opened { recovered, beginnings, replays, replicas, report, store, writer, replay_from, fallback_from })
 }
 
 #[derive(Default)]

@@ -8,6 +8,7 @@ use std::sync::{Arc, atomic::Ordering};
 use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_journal::{
     admission::Refused,
+    beginnings::Beginnings,
     checkpoint::{HeldRange, TopicState},
     ranges::RangeSet,
 };
@@ -56,7 +57,7 @@ impl Broker {
                 has_dead_letters || !is_gone(bare.as_str(), Some(&channel.name))
             });
             self.forget_guessed_attempts(&name, &mut recovered.state);
-            let topic = Topic::recovered(name, self.shared(), recovered, replays);
+            let topic = Topic::recovered(name, self.shared(), recovered, replays, &Beginnings::default());
             if topic.is_reserved() {
                 topic.make_history();
             }

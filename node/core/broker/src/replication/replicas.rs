@@ -4,7 +4,9 @@
 use std::{future::poll_fn, sync::Arc, task::Poll};
 
 use bruit_delivery::Signal;
-use bruit_journal::{Op, Run, checkpoint::TopicState, known_replays::ByChannel, ranges::RangeSet};
+use bruit_journal::{
+    Op, Run, beginnings::Beginnings, checkpoint::TopicState, known_replays::ByChannel, ranges::RangeSet,
+};
 use bruit_wire::{TopicKey, TopicName};
 
 use super::inventory::Inventory;
@@ -187,7 +189,7 @@ impl Broker {
     /// A snapshot of a replica's messages as a topic without channels.
     pub(crate) fn replica_reader(&self, key: &TopicKey) -> Option<Arc<Topic>> {
         let messages = self.replicas.lock().messages(key)?;
-        Some(Topic::recovered(key.clone(), self.shared(), messages, ByChannel::new()))
+        Some(Topic::recovered(key.clone(), self.shared(), messages, ByChannel::new(), &Beginnings::default()))
     }
 
     /// Find out whether an owner's clock was ahead, before its retries are scheduled here.
