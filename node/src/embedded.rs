@@ -39,7 +39,7 @@ impl Embedded {
     /// # Errors
     /// Loopback has no free port.
     pub async fn start() -> Result<Self, RunError> {
-        Self::start_with(Config::default()).await
+        Self::start_with_options(Config::default(), Options::default()).await
     }
 
     /// The same with other settings, such as policies, limits and tokens. Addresses and the mesh are replaced.

@@ -19,8 +19,8 @@ mod running;
 mod scope;
 mod storage;
 
-pub use self::buffer::{open_buffer, open_buffer_with};
 pub use self::{
+    buffer::{open_buffer, open_buffer_with},
     data::DataError,
     embedded::Embedded,
     error::RunError,
@@ -28,11 +28,10 @@ pub use self::{
 };
 pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard};
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};
-pub use bruit_config::PushDeclaration;
 pub use bruit_config::{
     Alarms, ClassicConfig, ClientAuth, Config, Durability, DurabilityRule, JournalConfig, LatencyConfig,
-    Limits, LogControl, LogFormat, MeshConfig, Options, Pki, Policy, PushTarget, Relay, Reload,
-    ReplicationConfig, Role, SeedSource, Sockets, StatsdConfig, Supervisor, TlsConfig, TlsRequired,
+    Limits, LogControl, LogFormat, MeshConfig, Options, Pki, Policy, PushDeclaration, PushTarget, Relay,
+    Reload, ReplicationConfig, Role, SeedSource, Sockets, StatsdConfig, Supervisor, TlsConfig, TlsRequired,
     TlsVersion, WhenAlone,
 };
 pub use bruit_http::listen::ListenError;

@@ -68,28 +68,29 @@ pub use bruit_policy::{
     UNCLAIMED, UNUSED, is_part_of, is_stricter, widened,
 };
 pub use bruit_policy::{
-    AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, DECLARABLE, Dedupe,
-    ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy,
-    QUOTA, Rate, Reached, Route, SQS_DEDUPE, SQS_GROUP, SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide,
-    Trial, When, default_key, glob_for, is_route, is_source, json_at, named_topic, plain_key, span,
-    standing::{Pauses, PolicyTrust, SlowStamps, Standing},
+    AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, Dedupe, ERRORS, EVENTS,
+    Gate, Gates, HOME, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy, QUOTA, Rate, Reached,
+    Route, SQS_DEDUPE, SQS_GROUP, SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide, Trial, When, default_key,
+    glob_for, is_route, is_source, json_at, named_topic, plain_key, span,
+    standing::{Pauses, PolicyTrust, SlowStamps},
 };
 
-pub use self::clock::{MeshMs, NodeMs, WallMs};
 pub use self::{
     beginnings::Beginnings,
     changes::{ChangedNames, Changes},
     channel::{
         Channel, SubscribeError,
         allowance::{Limit, Need, Share},
+        consumed::Consumed,
         figures::ChannelStats,
         picked::Delays,
         stay::{Place, Stay},
         unfinished::{MessageState, Whereabouts},
     },
-    clock::{Clock, millis},
+    clock::{Clock, MeshMs, NodeMs, WallMs, millis},
     config::{LatencyConfig, Limits, ReplicationConfig, WhenAlone},
     evictions::Evicted,
+    gaps::Gaps,
     log::{
         chunk::{Chunk, Scattered},
         commits::{Commits, ReplicaRecords, Settled, Ticket},
@@ -123,6 +124,6 @@ pub use self::{
         usage::{Usage, Why},
     },
     turns::Turns,
+    undo::Moment,
 };
-pub use self::{channel::consumed::Consumed, gaps::Gaps, undo::Moment};
 pub use bruit_delivery::queue::unanswered::Suspects;

@@ -290,15 +290,11 @@ impl Broker {
     /// Delete a topic with its channels and all their messages, those of absent owners too. Return `None` if the topic
     /// with this number is gone.
     pub fn delete_topic(&self, name: &str, number: u64) -> Option<Ticket> {
-        self.delete_topic_within(name, number, Reach::EarlierLives)
+        self.delete_topic_below(name, number, Reach::EarlierLives, u64::MAX)
     }
 
-    /// Delete a topic. The deletion may not `reach` the messages which the disk has lost.
-    pub(super) fn delete_topic_within(&self, name: &str, number: u64, reach: Reach) -> Option<Ticket> {
-        self.delete_topic_below(name, number, reach, u64::MAX)
-    }
-
-    /// The same, unless the topic has accepted a message from the number `end` on.
+    /// Delete a topic, unless it has accepted a message from the number `end` on. The deletion may not `reach` the messages
+    /// which the disk has lost.
     pub(super) fn delete_topic_below(
         &self,
         name: &str,

@@ -35,7 +35,7 @@ impl Broker {
             ends.push((one, end));
         }
         if !has_later {
-            self.delete_topic_within(name, topic.number(), Reach::Known);
+            self.delete_topic_below(name, topic.number(), Reach::Known, u64::MAX);
             return false;
         }
         let lasting = lasting();

@@ -41,7 +41,6 @@ mod keys;
 mod late;
 mod memory;
 mod recovery;
-mod released;
 mod replication;
 mod resume;
 pub(crate) mod stager;
@@ -454,12 +453,9 @@ impl Topic {
     }
 
     /// The topic's state for a checkpoint; `None` if the topic is deleted or not journalled.
-    pub(super) fn snapshot(&self) -> Option<TopicState> {
-        self.snapshot_visiting(|_| {})
-    }
-
-    /// The same, and `visit` each channel in it while none can be created, extended or emptied.
-    pub(super) fn snapshot_visiting(&self, mut visit: impl FnMut(&Channel)) -> Option<TopicState> {
+    ///
+    /// `visit` gets each channel in it while none can be created, extended or emptied.
+    pub(super) fn snapshot(&self, mut visit: impl FnMut(&Channel)) -> Option<TopicState> {
         let core = self.core.lock();
         if core.deleted || !self.is_journalled() {
             return None;

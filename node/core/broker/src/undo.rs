@@ -42,12 +42,6 @@ impl Broker {
     pub fn doubt_drops(&self, is_in_doubt: bool) {
         self.shared().doubts_drops.store(is_in_doubt, Ordering::Relaxed);
     }
-
-    /// Bring back what a policy has dropped in the last `late_ms`, where it is laxer now than it was `before`.
-    pub fn undo_drops(&self, policy: DropPolicy, before: &Policies, late_ms: u64) {
-        let since = self.clock().now().saturating_sub(late_ms);
-        self.topics().chain(self.failover_topics()).for_each(|it| it.undo_noted_drops(policy, before, since));
-    }
 }
 
 impl Topic {

@@ -13,7 +13,6 @@ use std::{
     time::Duration,
 };
 
-pub use self::push_declaration::PushDeclaration;
 use bruit_access::{auth::AuthConfig, http_client::Url};
 pub use bruit_broker::{LatencyConfig, Limits, Policy, ReplicationConfig, WhenAlone};
 pub use bruit_env::Reload;
@@ -22,9 +21,12 @@ pub use bruit_journal::{Durability, DurabilityRule, JournalConfig};
 pub use bruit_layers::{ClientAuth, TlsConfig, TlsRequired, TlsVersion};
 use bruit_wire::{ChannelName, Endpoint};
 
-pub use self::options::Options;
-pub use self::seed_source::SeedSource;
-pub use self::version::{BRUIT_VERSION, NSQ_VERSION};
+pub use self::{
+    options::Options,
+    push_declaration::PushDeclaration,
+    seed_source::SeedSource,
+    version::{BRUIT_VERSION, NSQ_VERSION},
+};
 
 /// The purpose of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -61,12 +61,12 @@ impl Pending {
     }
 
     /// Forget redeliveries below `end`, which the channel has dropped.
-    pub fn forget_redeliveries(&mut self, end: u64) {
+    pub(crate) fn forget_redeliveries(&mut self, end: u64) {
         self.keep_redeliveries(&RangeSet::from_iter([(end, u64::MAX)]));
     }
 
     /// Forget all redeliveries but those in `ranges`. The channel has still heard of their replays.
-    pub fn keep_redeliveries(&mut self, ranges: &RangeSet) {
+    pub(crate) fn keep_redeliveries(&mut self, ranges: &RangeSet) {
         for entry @ Redelivery { span, due } in std::mem::take(&mut self.redeliveries) {
             self.redeliveries.extend(Some(entry).filter(is_marker));
             let kept = ranges.within(span.first, span.end());

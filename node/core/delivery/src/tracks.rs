@@ -74,7 +74,7 @@ impl Tracks {
     }
 
     /// How many messages that class has.
-    pub fn len_of_highest(&self) -> Option<u64> {
+    pub(crate) fn len_of_highest(&self) -> Option<u64> {
         Some(self.by_class.get(&self.highest()?)?.len)
     }
 
@@ -84,7 +84,7 @@ impl Tracks {
     }
 
     /// The most messages that a class may deliver in one turn.
-    pub fn turn_len(&self) -> u64 {
+    pub(crate) fn turn_len(&self) -> u64 {
         if self.turns.as_ref().is_some_and(|turns| turns.len() > 1) { 1 } else { u64::MAX }
     }
 

@@ -135,7 +135,7 @@ impl Waiter {
         self.rank() & FAR != 0
     }
 
-    pub fn set_rank(&self, rank: u8) {
+    pub(crate) fn set_rank(&self, rank: u8) {
         self.rank.store(rank, Relaxed);
     }
 

@@ -121,7 +121,7 @@ impl<K: Ord + Copy, V> DenseMap<K, V> {
     }
 
     /// The entry with the highest key below `key`.
-    pub fn last_below_mut(&mut self, key: &K) -> Option<(K, &mut V)> {
+    pub(crate) fn last_below_mut(&mut self, key: &K) -> Option<(K, &mut V)> {
         let (key, value) = match self.partition_point(|(other, _)| other < key) {
             Position { block, index: 0 } => self.blocks[block.checked_sub(1)?].last_mut()?,
             Position { block, index } => &mut self.blocks[block][index - 1],

@@ -223,7 +223,7 @@ impl RunList {
     }
 
     /// Whether the first and the last message of `span` lie in `segment`.
-    pub fn lies_in(&self, segment: u64, span: Span) -> bool {
+    pub(crate) fn lies_in(&self, segment: u64, span: Span) -> bool {
         [span.first, span.end() - 1].into_iter().all(|sequence| {
             let run = self.at_or_after(sequence);
             run.is_some_and(|run| run.segment == segment && run.span.first <= sequence)

@@ -116,7 +116,7 @@ impl KnownReplays {
     }
 
     /// The entries from which [`read`](Self::read) makes these replays again.
-    pub fn markers(&self) -> Vec<Redelivery> {
+    pub(crate) fn markers(&self) -> Vec<Redelivery> {
         self.0.iter().flat_map(KnownReplay::markers).collect()
     }
 

@@ -191,14 +191,7 @@ impl Replicas {
         self.get(name).map(|topic| unfinished(&topic, first, end)).unwrap_or_default()
     }
 
-    /// Where the unfinished messages of a replica lie.
-    pub fn unfinished_runs(&self, name: &TopicKey) -> Vec<Run> {
-        let mut runs = Vec::new();
-        self.each_unfinished_run(name, |run| runs.push(*run));
-        runs
-    }
-
-    /// The same, without a list.
+    /// Visit the places where the unfinished messages of a replica lie.
     pub fn each_unfinished_run(&self, name: &TopicKey, visit: impl FnMut(&Run)) {
         let Some(topic) = self.get(name) else { return };
         let is_followed = topic.channels.values().any(|channel| channel.follows());

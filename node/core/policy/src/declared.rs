@@ -3,14 +3,15 @@
 //! A default is stored as a policy whose key has a prefix, as in `default:max-attempts`. So it is spread, saved and exported like
 //! any other, and neither it nor an operator's policy overwrites the other. The index strips the prefix, and ranks it last.
 
-use super::{Policies, Policy, kinds::declarable};
+use super::{
+    Policies, Policy,
+    kinds::{declarable, declarable_count},
+};
 
 const PREFIX: &str = "default:";
 
 /// The policies that an application may declare.
-pub const ALL_DECLARABLE: [&str; declarable::<0>().1] = declarable().0;
-/// The policies that an application could declare in 0.5.0. Their number is part of a released type.
-pub const DECLARABLE: [&str; 15] = declarable().0;
+pub const ALL_DECLARABLE: [&str; declarable_count()] = declarable();
 
 /// The key under which the default for a policy is stored.
 pub fn default_key(key: &str) -> String {

@@ -89,7 +89,7 @@ impl Gate {
         headers.get(Self::AHEAD).and_then(|ms| str::from_utf8(ms).ok()?.parse().ok()).unwrap_or(0)
     }
 
-    pub fn is_header(name: &str) -> bool {
+    pub(crate) fn is_header(name: &str) -> bool {
         [Self::TERM, Self::HEADER].iter().any(|header| header.eq_ignore_ascii_case(name))
     }
 

@@ -1,12 +1,12 @@
 //! Policies that look at the keys of messages. Pure.
 
-use std::{borrow::Cow, num::NonZeroU64, sync::Arc};
+use std::sync::Arc;
 
 use bruit_journal::matches;
-use bruit_wire::nsq::{Content, HeaderBlock, Headers};
+use bruit_wire::nsq::Content;
 use siphasher::sip::SipHasher13;
 
-use super::{DEAD_ID, Policies, Policy, TIME_MAX, Value, doubts, index::Entry, key::Key, span};
+use super::{Policies, Policy, Value, doubts, index::Entry, key::Key};
 
 /// How a channel's filter with several conditions is written: `either A || B`. Releases up to 0.5.0 find no key in that, and so
 /// deliver all messages.
@@ -126,54 +126,6 @@ impl Order {
     }
 }
 
-/// Which publishes add nothing, because they repeat an earlier one.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Dedupe {
-    /// How long ago the earlier one may be, in ms.
-    pub within: u64,
-    pub key: Key,
-}
-
-impl Dedupe {
-    /// A key whose age comes from a timestamp ends so many ms early. Clocks differ by that much before a node notices, and a key
-    /// that lasts too long loses a message.
-    pub const CLOCK_TOLERANCE: u64 = 2_000;
-
-    /// The key by which a message may repeat another. Dropping it is final, so there is none in doubt: an empty key is what an
-    /// unset variable sends, and a moved dead letter shares its key with its original and with other channels' letters.
-    pub fn key_of<'a>(&self, content: impl Into<Content<'a>>) -> Option<Cow<'a, [u8]>> {
-        repeatable(&self.key, content.into())
-    }
-
-    /// Parse `5m by KEY`. The key has to be named: two equal bodies may both be meant.
-    pub fn parse(value: &str) -> Option<Self> {
-        let (within, key) = value.split_once(" by ")?;
-        let within = span(within).filter(|within| (1..=TIME_MAX).contains(within))?;
-        Some(Self { within, key: Key::parse(key.trim())? })
-    }
-}
-
-/// See [`Dedupe::key_of`].
-pub(super) fn repeatable<'a>(key: &Key, content: Content<'a>) -> Option<Cow<'a, [u8]>> {
-    key.read(content).filter(|key| !key.is_empty() && content.headers.get(DEAD_ID).is_none())
-}
-
-/// A buffer delivers hours of messages in one moment. So the window lies between two publishes, and not two arrivals.
-impl Dedupe {
-    /// The header that says when a buffer took a message, in ms since 1970. One without it is published as it arrives.
-    pub const TIME: &str = "bruit.time";
-
-    /// These headers without the time, which counts only from a buffer: a consumer may have copied it. `None` if they have none.
-    pub fn without_time(headers: Headers<'_>) -> Option<HeaderBlock> {
-        headers.get(Self::TIME)?;
-        Some(headers.without(|name| name.eq_ignore_ascii_case(Self::TIME)))
-    }
-
-    pub fn time_of(headers: Headers<'_>) -> Option<NonZeroU64> {
-        str::from_utf8(headers.get(Self::TIME)?).ok()?.parse().ok()
-    }
-}
-
 impl Policy {
     /// The key by which messages are ordered or told apart, if the policy does that.
     pub fn message_key(&self) -> Option<Key> {
@@ -195,12 +147,6 @@ impl Policy {
 }
 
 impl Policies {
-    /// The topic's `dedupe`, if that has one key. Nodes go by [`deduplication`](Self::deduplication).
-    pub fn dedupe(&self, topic: &str) -> Option<Arc<Dedupe>> {
-        let all = self.deduplication(topic)?;
-        Some(Arc::new(Dedupe { within: all.within, key: all.single_key()?.clone() }))
-    }
-
     pub fn order(&self, topic: &str, channel: &str) -> Option<Arc<Order>> {
         self.decided(topic, Some(channel), |it| {
             if let Value::Order(order) = it { Some(Arc::clone(order)) } else { None }

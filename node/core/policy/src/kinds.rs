@@ -18,8 +18,8 @@ use self::{
     Trait::{Declarable, DropsAtOnce, GoesByClock, ReadsMessages, WaitsForTrust},
 };
 use super::{
-    Backoff, DEAD_TO, Deduplication, HOME, Keep, MaxAttempts, Only, Order, Policies, QUOTA, Rate, SIZES,
-    STORE, Sort, TIME_MAX, UNCLAIMED, UNUSED,
+    Backoff, DEAD_TO, Dedupe, HOME, Keep, MaxAttempts, Only, Order, Policies, QUOTA, Rate, SIZES, STORE,
+    Sort, TIME_MAX, UNCLAIMED, UNUSED,
     bounds::{self, Then},
     plain_key, retries, routes, scaled, span, throttle, unattended, written,
 };
@@ -161,7 +161,7 @@ pub(super) enum Value {
     /// How many nodes keep each message; `None` for as many as `--copies` says.
     Copies(Option<usize>),
     DeadTo(TopicName),
-    Dedupe(Arc<Deduplication>),
+    Dedupe(Arc<Dedupe>),
     Durability(Durability),
     /// In ms.
     Expire(u64, Then),
@@ -262,26 +262,34 @@ impl Trait {
     }
 }
 
-/// The first `N` keys with their help.
-pub(super) const fn keys<const N: usize>() -> [(&'static str, &'static str); N] {
-    let (mut keys, mut at) = ([("", ""); N], 0);
-    while at < N {
+/// All keys with their help.
+pub(super) const fn keys() -> [(&'static str, &'static str); KINDS.len()] {
+    let (mut keys, mut at) = ([("", ""); KINDS.len()], 0);
+    while at < KINDS.len() {
         keys[at] = (KINDS[at].key, KINDS[at].help);
         at += 1;
     }
     keys
 }
 
-/// The first `N` declarable keys, and how many there are in all.
-pub(super) const fn declarable<const N: usize>() -> ([&'static str; N], usize) {
-    let (mut keys, mut count, mut rest) = ([""; N], 0, KINDS);
+pub(super) const fn declarable_count() -> usize {
+    let (mut count, mut rest) = (0, KINDS);
     while let [kind, others @ ..] = rest {
-        if kind.has(Declarable) && count < N {
-            keys[count] = kind.key;
-        }
         (count, rest) = (count + kind.has(Declarable) as usize, others);
     }
-    (keys, count)
+    count
+}
+
+pub(super) const fn declarable() -> [&'static str; declarable_count()] {
+    let (mut keys, mut count, mut rest) = ([""; declarable_count()], 0, KINDS);
+    while let [kind, others @ ..] = rest {
+        if kind.has(Declarable) {
+            keys[count] = kind.key;
+            count += 1;
+        }
+        rest = others;
+    }
+    keys
 }
 
 impl Policies {
@@ -334,7 +342,7 @@ fn dead_to(value: &str) -> Option<Value> {
 }
 
 fn dedupe(value: &str) -> Option<Value> {
-    Deduplication::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe)))
+    Dedupe::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe)))
 }
 
 fn durability(value: &str) -> Option<Value> {

@@ -45,11 +45,13 @@ pub use self::{
     clearance::Clearance,
     comparison::Comparison,
     conditions::Conditions,
-    declared::{DECLARABLE, default_key, plain_key},
-    home::{Gate, Gates, HOME, SQS_DEDUPE, SQS_GROUP, SQS_HOME},
+    declared::{ALL_DECLARABLE, default_key, plain_key},
+    deduplication::{Dedupe, Dedupe as Deduplication},
+    home::{Gate, Gates, HOME, HomeRule, Implied, SQS_DEDUPE, SQS_GROUP, SQS_HOME},
     index::named_topic,
     key::{Key, json_at},
-    keyed::{Dedupe, Only, Order},
+    keyed::{Only, Order},
+    kinds::{Kind, Trait},
     quota::{QUOTA, Quota},
     retries::{Backoff, LEASE_MAX},
     routes::{
@@ -57,22 +59,14 @@ pub use self::{
         is_source,
     },
     sort::{ARRANGEMENTS, Sort},
+    strictness::{is_part_of, is_stricter, widened},
     throttle::{Rate, Throttle},
     trial::Trial,
-};
-pub use self::{
-    declared::ALL_DECLARABLE,
-    deduplication::Deduplication,
-    home::{HomeRule, Implied},
-    kinds::{Kind, Trait},
-    strictness::{is_part_of, is_stricter, widened},
     unattended::{UNCLAIMED, UNUSED},
 };
 
 /// What a policy may decide, with what is to be written.
 pub const ALL_KEYS: [(&str, &str); KINDS.len()] = kinds::keys();
-/// The policies of 0.5.0. Their number is part of a released type.
-pub const KEYS: [(&str, &str); 20] = kinds::keys();
 /// Longest time that a policy may name: ten years, in ms.
 const TIME_MAX: u64 = 3650 * 86_400_000;
 /// Units of time in ms, and of size in bytes.

@@ -36,9 +36,6 @@ pub struct PolicyTrust {
     pub slow_stamps: BTreeMap<Option<u64>, SlowStamps>,
 }
 
-// Releases have offered it by this name.
-pub use PolicyTrust as Standing;
-
 /// When a node has not run, as under SIGSTOP. In node time.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Pauses {

@@ -24,7 +24,7 @@ pub struct AuthConfig {
     pub trust: Option<Trusted>,
 }
 
-/// What [`AuthConfig`] would have gained, if it could grow.
+/// The settings of authorisation that come from a node's `Options`, as [`AuthConfig`] is part of its `Config`.
 #[derive(Debug, Clone, Default)]
 pub struct AuthOptions {
     /// The `iss` of the JWTs that the node verifies itself. All have the same keys.

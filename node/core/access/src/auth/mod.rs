@@ -35,12 +35,9 @@ use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 pub use self::{
-    config::AuthOptions,
+    config::{AuthConfig, AuthMethod, AuthOptions, HttpGuard, auth_server},
     jwt::{KeyLocation, Unverifiable},
     outage::Source,
-};
-pub use self::{
-    config::{AuthConfig, AuthMethod, HttpGuard, auth_server},
     tokens::{Signer, TokensStatus},
     tolerated::{Caller, Presence, Tolerated, Via, Visits},
 };
@@ -54,7 +51,7 @@ use self::{
 /// Why a client is refused, in the same words over TCP and HTTP.
 pub const NO_TOKEN: &str = "no token was shown";
 pub const UNKNOWN_TOKEN: &str = "the token is unknown, or allows nothing";
-pub const UNDECIDED: &str = "no authorisation server has responded";
+pub(crate) const UNDECIDED: &str = "no authorisation server has responded";
 const KEY_UNDECIDED: &str = "the token's key is new to this node, which cannot load the issuer's keys now";
 
 /// How often to note which tolerated clients are still connected.
@@ -151,17 +148,6 @@ impl Auth {
     ///
     /// # Errors
     /// A file cannot be read, or contains a mistake.
-    #[bruit_env::compiled_once]
-    pub async fn open(
-        config: &AuthConfig,
-        authorities: Option<&Path>,
-        env: &Env,
-        exit: Exiting,
-    ) -> Result<Option<Arc<Self>>, AuthError> {
-        Self::open_with(config, &AuthOptions::default(), authorities, env, exit).await
-    }
-
-    /// The same with `options`.
     #[bruit_env::compiled_once]
     pub async fn open_with(
         config: &AuthConfig,

@@ -35,7 +35,6 @@ enum Schedules {
 
 /// Which delayed messages a promotion takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Delays {
     All,
     Retries,

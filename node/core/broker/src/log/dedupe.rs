@@ -14,7 +14,7 @@ use std::{
 
 use bruit_delivery::queue::Moment;
 use bruit_journal::ranges::RangeSet;
-use bruit_policy::{Dedupe, Deduplication};
+use bruit_policy::Dedupe;
 use bruit_wire::nsq::Content;
 use hashbrown::{HashTable, hash_table::Entry};
 use siphasher::sip128::SipHasher13;
@@ -30,7 +30,7 @@ const COMPARED_MAX: usize = 16;
 /// What a topic remembers of the messages that were published.
 #[derive(Debug)]
 pub(crate) struct DedupeWindow {
-    pub(crate) policy: Arc<Deduplication>,
+    pub(crate) policy: Arc<Dedupe>,
     secret: [u8; 16],
     /// The messages, oldest first.
     seen: VecDeque<Published>,
@@ -81,7 +81,7 @@ struct TableEntry {
 }
 
 impl DedupeWindow {
-    pub(crate) fn new(policy: Arc<Deduplication>, secret: [u8; 16], held: HeldKeys) -> Self {
+    pub(crate) fn new(policy: Arc<Dedupe>, secret: [u8; 16], held: HeldKeys) -> Self {
         let (seen, times, places, displaced) = Default::default();
         Self { policy, secret, seen, first: 0, times, places, displaced, found: 0, held }
     }
@@ -92,7 +92,7 @@ impl DedupeWindow {
     }
 
     /// Go on with another length of the window. It applies to the messages that are remembered too.
-    pub(crate) fn resize(&mut self, policy: Arc<Deduplication>) {
+    pub(crate) fn resize(&mut self, policy: Arc<Dedupe>) {
         debug_assert_eq!(policy.keys, self.policy.keys, "the hashes would mean nothing");
         self.policy = policy;
     }
@@ -256,7 +256,7 @@ mod tests {
     const STARTED: u64 = 1_800_000_000_000;
 
     fn dedupe(within: u64) -> DedupeWindow {
-        let policy = Arc::new(Deduplication::parse(&format!("{within}ms by body")).unwrap());
+        let policy = Arc::new(Dedupe::parse(&format!("{within}ms by body")).unwrap());
         DedupeWindow::new(policy, [7; 16], KeyRoom::new(10).hold())
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bruit_delivery::{Signal, tail::Committed};
 use bruit_journal::Span;
-use bruit_policy::Deduplication;
+use bruit_policy::Dedupe;
 use bruit_wire::{
     MessageId,
     nsq::{self, Content},
@@ -66,12 +66,7 @@ impl Stage {
     }
 
     /// Leave out publishes that repeat an earlier one, or no longer.
-    pub(crate) fn follow(
-        &mut self,
-        policy: Option<Arc<Deduplication>>,
-        secret: &[u8; 16],
-        room: &Arc<KeyRoom>,
-    ) {
+    pub(crate) fn follow(&mut self, policy: Option<Arc<Dedupe>>, secret: &[u8; 16], room: &Arc<KeyRoom>) {
         match (&mut self.dedupe, policy) {
             (Some(window), Some(policy)) if window.policy.keys == policy.keys => window.resize(policy),
             (window, policy) => {

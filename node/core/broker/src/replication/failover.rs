@@ -21,16 +21,8 @@ impl Broker {
     ///
     /// Leave out topics and channels for which `is_gone` holds: they were deleted while the owner was away. A topic that
     /// never had a channel begins with those that `beginnings` names.
-    pub fn take_over(
-        &self,
-        owner: u64,
-        is_gone: impl Fn(&str, Option<&str>) -> bool,
-        beginnings: impl Fn(&str) -> Vec<ChannelName>,
-    ) -> usize {
-        self.take_over_prepared(owner, is_gone, beginnings, |_| true)
-    }
-
-    /// The same, but `prepare` gets each topic before any consumer can. The copy is deleted if that returns false.
+    ///
+    /// `prepare` gets each topic before any consumer can. The copy is deleted if that returns false.
     pub fn take_over_prepared(
         &self,
         owner: u64,

@@ -113,7 +113,7 @@ impl Broker {
     }
 
     /// Where the messages of a replica are.
-    pub fn replica_runs(&self, key: &TopicKey) -> Vec<Run> {
+    pub(crate) fn replica_runs(&self, key: &TopicKey) -> Vec<Run> {
         self.replicas.lock().runs(key)
     }
 
@@ -226,11 +226,6 @@ impl Broker {
         let replicas = self.replicas.lock();
         let unfinished = replicas.unfinished(key, 0, u64::MAX).difference(&replicas.finished(key, channel));
         replicas.present(key).intersection(&unfinished)
-    }
-
-    /// The first of [those](Self::unfinished_in).
-    pub fn first_unfinished(&self, part: &Topic, channel: &str) -> Option<u64> {
-        self.unfinished_in(part, channel).iter().next().map(|(first, _)| first)
     }
 
     /// The disk space that a replica takes, unless that is none.

@@ -190,7 +190,7 @@ impl Broker {
         self.commits().relocate(moves.collect())
     }
 
-    /// Whether a channel has been [backdated](Topic::backdate) since the last call. Replicas may lack what it got.
+    /// Whether a channel has been [extended](Topic::extend_channel) since the last call. Replicas may lack what it got.
     pub fn take_backdated(&self) -> bool {
         self.shared().has_backdated.swap(false, Ordering::Relaxed)
     }

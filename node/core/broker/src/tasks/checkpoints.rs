@@ -77,7 +77,7 @@ pub(crate) async fn build(broker: &Broker, replay_from: u64) -> Checkpoint {
                 encoded.set_beginning(topic.name().as_str(), channel.name().as_str(), channel.began());
             }
         };
-        if let Some(state) = topic.snapshot_visiting(take_notes) {
+        if let Some(state) = topic.snapshot(take_notes) {
             if floor > 1 {
                 encoded.set_floor(state.name.clone(), floor);
             }

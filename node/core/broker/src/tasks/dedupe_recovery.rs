@@ -9,7 +9,6 @@ use bruit_journal::{
 };
 use bruit_policy::{Dedupe, Gate};
 use bruit_wire::nsq::{self, MessageView};
-use bytes::Bytes;
 
 use crate::{log::dedupe::Mark, registry::Broker, shared::Shared, topic::Topic};
 
@@ -205,22 +204,6 @@ impl Topic {
     /// The number at which the messages of the last `within` ms begin.
     pub async fn first_recent(&self, within: u64) -> u64 {
         self.sequence_at(self.shared().clock.wall().saturating_sub(within)).await
-    }
-
-    /// Read [those messages](Self::first_recent), in batches with their numbers.
-    ///
-    /// # Errors
-    /// The disk cannot be read.
-    pub async fn read_recent(&self, within: u64, mut visit: impl FnMut(&[(u64, Bytes)])) -> io::Result<()> {
-        let mut next = self.first_recent(within).await;
-        loop {
-            let browsed = self.browse(next, usize::MAX, READ).await?;
-            if browsed.next == next {
-                return Ok(());
-            }
-            next = browsed.next;
-            visit(&browsed.messages);
-        }
     }
 }
 

@@ -74,7 +74,7 @@ async fn messages_that_are_not_committed_are_in_no_figure_and_no_checkpoint() {
     let topic = node.topic("t");
     node.publish(&topic, &["first", "second"]).await;
     let ticket = topic.publish(std::iter::once(b"third".as_slice()), None).unwrap();
-    let (stats, state) = (topic.stats(), topic.snapshot().unwrap());
+    let (stats, state) = (topic.stats(), topic.snapshot(|_| {}).unwrap());
     assert_eq!((stats.message_count, stats.message_bytes), (2, 11));
     assert_eq!((state.message_count, state.message_bytes), (2, 11));
     node.broker.settled(ticket).await.unwrap();

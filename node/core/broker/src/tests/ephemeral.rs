@@ -151,7 +151,7 @@ async fn a_backlog_that_a_listener_has_passed_is_needed_and_goes_to_all_first_ch
     node.publish(&topic, &["news"; 5]).await;
     listener.consume(5).await;
     assert_eq!((topic.stats().depth, topic.backlog().count()), (16, 16));
-    assert_eq!(topic.snapshot().unwrap().channels[0].held.len(), 1);
+    assert_eq!(topic.snapshot(|_| {}).unwrap().channels[0].held.len(), 1);
 
     let node = node.killed().await;
     let topic = node.topic("t");

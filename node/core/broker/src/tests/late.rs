@@ -1,6 +1,6 @@
 //! Deletions and channels of which a node hears late.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bruit_journal::{Run, Span};
 
@@ -10,7 +10,12 @@ use super::{
     dead::follow,
     failover::{OWNER, replicate, store, wait_for_depth},
 };
-use crate::{Limits, Missed, Numbering, Selector};
+use crate::{Channel, Limits, Missed, Numbering, RangeSet, Selector, Topic};
+
+/// Give a channel all messages from before its creation.
+async fn backdate(topic: &Topic, channel: &Arc<Channel>) {
+    topic.extend_channel(channel, topic.first_since(0).await..channel.began(), &RangeSet::default());
+}
 
 #[tokio::test]
 async fn a_restored_node_that_follows_a_deletion_does_not_finish_what_it_has_lost() {
@@ -120,14 +125,14 @@ async fn a_channel_gets_each_earlier_message_once_and_none_after_it_was_emptied_
     let [late, emptied] = ["late", "emptied"].map(|name| node.consumer(&topic, name));
     topic.empty_channel(&emptied.channel);
 
-    topic.backdate(&late.channel, 0).await;
+    backdate(&topic, &late.channel).await;
     assert_eq!(late.consume(2).await, ["1", "2"]);
     let again = node.killed().await;
     let recovered = again.consumer(&again.topic("t"), "late");
     for (topic, channel) in
         [(&topic, &late.channel), (&topic, &emptied.channel), (&again.topic("t"), &recovered.channel)]
     {
-        topic.backdate(channel, 0).await;
+        backdate(&topic, channel).await;
         assert_eq!(channel.stats().depth, 0, "{}", channel.name());
     }
 }
@@ -146,7 +151,7 @@ async fn a_recovered_channel_knows_where_it_began_unless_it_was_emptied() {
         let topic = again.topic("t");
         for (name, depth) in [("late", 2), ("emptied", 0)] {
             let channel = topic.channel(name).unwrap();
-            topic.backdate(&channel, 0).await;
+            backdate(&topic, &channel).await;
             assert_eq!(channel.stats().depth, depth, "{name}");
         }
     }
@@ -161,7 +166,7 @@ async fn a_replay_at_a_replica_that_has_missed_a_deletion_does_not_bring_its_mes
     consumer.consume(1).await;
     follow(&replica, &[("t", "keep", "7d")]);
     replicate(&owner, &topic, &replica, (1, 2)).await;
-    replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new());
+    replica.broker.take_over_prepared(OWNER, |_, _| false, |_| Vec::new(), |_| true);
     let served = replica.broker.served_for(OWNER).next().unwrap();
     served.replay(&served.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
     replica.broker.settled(replica.broker.barrier()).await.unwrap();
@@ -181,7 +186,7 @@ async fn a_replica_that_knows_a_channel_from_before_it_was_backdated_does_not_fi
     let late = owner.consumer(&topic, "late");
     replicate(&owner, &topic, &replica, (1, 2)).await;
 
-    topic.backdate(&late.channel, 0).await;
+    backdate(&topic, &late.channel).await;
     owner.broker.merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
     assert_eq!(late.channel.stats().depth, 1);
 }
@@ -226,7 +231,12 @@ async fn a_late_deletion_leaves_the_later_dead_letters_in_copies_that_nobody_ser
         let deletion = Missed { channel: Some("c.dead".parse().unwrap()), until_ms, is_deletion: true };
         replica.broker.remove_from_replica(&greeting(&replica, &topic).0, &[deletion], &[]).await;
         replica.broker.settled(replica.broker.barrier()).await.unwrap();
-        replica.broker.take_over(OWNER, |_, channel| channel == Some("c.dead"), |_| Vec::new());
+        replica.broker.take_over_prepared(
+            OWNER,
+            |_, channel| channel == Some("c.dead"),
+            |_| Vec::new(),
+            |_| true,
+        );
         let dead = replica.broker.served_for(OWNER).next().and_then(|served| served.channel("c.dead"));
         assert_eq!(dead.map(|dead| dead.stats().depth), left);
     }

@@ -136,7 +136,7 @@ impl Topic {
 
     /// When the oldest message was published that waits in the channel to be delivered or answered, in milliseconds since
     /// 1970. Deferred messages do not count.
-    pub async fn oldest_ms(&self, channel: &Channel) -> Option<u64> {
+    pub(crate) async fn oldest_ms(&self, channel: &Channel) -> Option<u64> {
         self.published_ms(channel.oldest()?).await
     }
 

@@ -30,20 +30,7 @@ pub struct Sweep {
 
 impl Topic {
     /// Call `take` with the selected messages whose numbers are `below` one, newest first, until it returns false or about
-    /// `bytes` are read.
-    ///
-    /// # Errors
-    /// The disk cannot be read.
-    pub async fn search_back(
-        &self,
-        wanted: &Selector,
-        bounds: (u64, usize),
-        take: impl FnMut(u64, &MessageView<'_>) -> bool,
-    ) -> io::Result<Sweep> {
-        self.search_back_or(wanted, |_, _| false, bounds, take).await
-    }
-
-    /// Like [`search_back`](Self::search_back), but a message of the wanted time and number may have any content if it `is_also_meant`.
+    /// `bytes` are read. A message of the wanted time and number may have any content if it `is_also_meant`.
     ///
     /// # Errors
     /// The disk cannot be read.

@@ -112,15 +112,7 @@ impl Topic {
     }
 
     /// Have all channels drop those of the selected messages that were published for a time which has not come yet. With `dry`,
-    /// only count them. A message counts once, however many channels have it.
-    ///
-    /// # Errors
-    /// The disk cannot be read.
-    pub async fn cancel(&self, wanted: &Selector, dry: bool) -> io::Result<Picked> {
-        Ok(self.cancel_numbers(wanted, dry).await?.0)
-    }
-
-    /// Like [`cancel`](Self::cancel), and also return which messages those are.
+    /// only count them. A message counts once, however many channels have it. Also return their numbers.
     ///
     /// # Errors
     /// The disk cannot be read.
@@ -143,21 +135,8 @@ impl Topic {
         Ok((Picked { messages: cancelled.count(), next_ms, unreached, ..Picked::default() }, cancelled))
     }
 
-    /// Make those of the selected messages due now that are scheduled or wait for a retry: in one channel, or in all. With `dry`, only
-    /// count them. A message counts once, however many channels have it.
-    ///
-    /// # Errors
-    /// The disk cannot be read.
-    pub async fn promote(
-        &self,
-        channel: Option<&Arc<Channel>>,
-        wanted: &Selector,
-        dry: bool,
-    ) -> io::Result<Picked> {
-        self.promote_only(Delays::All, channel, wanted, dry).await
-    }
-
-    /// Like [`promote`](Self::promote), for some kinds of `delays`.
+    /// Make those of the selected messages due now that wait for one of these `delays`: in one channel, or in all. With `dry`,
+    /// only count them. A message counts once, however many channels have it.
     ///
     /// # Errors
     /// The disk cannot be read.

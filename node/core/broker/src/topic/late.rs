@@ -38,11 +38,4 @@ impl Topic {
             channel.finish_ranges(&RangeSet::from_iter([(0, end)]).difference(&later));
         }
     }
-
-    /// Give a channel that was created lately the messages that it has missed since `since_ms`. A crash at this moment may lose
-    /// that.
-    pub async fn backdate(&self, channel: &Arc<Channel>, since_ms: u64) {
-        let first = self.first_since(since_ms).await;
-        self.extend_channel(channel, first..channel.began(), &RangeSet::default());
-    }
 }

@@ -232,7 +232,7 @@ impl Topic {
 
     /// The topic's state for other nodes that keep copies; `None` if they should keep none.
     pub(crate) fn state_to_replicate(&self) -> Option<TopicState> {
-        self.is_replicated().then(|| self.snapshot()).flatten()
+        self.is_replicated().then(|| self.snapshot(|_| {})).flatten()
     }
 
     /// End a topic that was taken over: its owner has its messages again.

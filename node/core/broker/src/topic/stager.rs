@@ -91,7 +91,7 @@ impl<'a> Stager<'a> {
         self.push_unit(RecordKind { due, has_headers }, messages.iter().copied());
     }
 
-    pub(super) fn push_numbered(&mut self, due: u64, content: Content<'_>) -> Numbered {
+    fn push_numbered(&mut self, due: u64, content: Content<'_>) -> Numbered {
         let next = self.stage.next();
         self.push_with_headers(due, &[content]);
 
@@ -188,7 +188,7 @@ impl<'a> Stager<'a> {
 
     /// Like [`finish`](Self::finish), with a ticket for each batch that decides about a message here. So a repeat of one that is still
     /// being written is not stored again. The last ticket is settled last.
-    pub fn finish_each(mut self, signal: Option<&Arc<Signal>>) -> Vec<Ticket> {
+    fn finish_each(mut self, signal: Option<&Arc<Signal>>) -> Vec<Ticket> {
         let again = std::mem::take(&mut self.again);
         self.stage.dedupe.iter_mut().for_each(|dedupe| dedupe.found += again.len() as u64);
         let mut tickets = Vec::from_iter(again.iter().map(|again| self.topic.ticket(again.batch)));
@@ -254,6 +254,24 @@ impl Topic {
             self.check_memory()?;
         }
         Ok(())
+    }
+
+    /// [`check_open_for`](Self::check_open_for) a client.
+    pub fn check_open(&self) -> Result<(), Refused> {
+        self.check_open_for(Admit::Client)
+    }
+
+    /// Publish one message. A repeat has no id.
+    pub fn publish_one(
+        self: &Arc<Self>,
+        content: Content<'_>,
+        delay: Duration,
+    ) -> Result<(Ticket, Option<bruit_wire::MessageId>), Refused> {
+        let due = self.due(millis(delay))?;
+        let mut stager = self.stager(self.shared().clock.timestamp())?;
+        let Numbered { sequence, is_repeat } = stager.push_numbered(due, content);
+        let id = (!is_repeat).then(|| bruit_wire::MessageId::new(self.shared().node, sequence));
+        Ok((stager.finish(None), id))
     }
 
     /// Begin to stage messages with `timestamp`, in ns since the epoch.

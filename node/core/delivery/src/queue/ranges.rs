@@ -155,7 +155,11 @@ impl Queue {
     }
 
     /// The messages in `ranges` that the channel is not done with, unsorted.
-    pub fn unfinished_within(&self, ranges: &RangeSet, tail: &Tail) -> impl Iterator<Item = Range<u64>> {
+    pub(crate) fn unfinished_within(
+        &self,
+        ranges: &RangeSet,
+        tail: &Tail,
+    ) -> impl Iterator<Item = Range<u64>> {
         let held = self.held().into_iter();
         let held = held.flat_map(|held| ranges.within(held.first, held.first + held.count));
         let waiting = ranges.within(self.cursor.next, tail.mark());

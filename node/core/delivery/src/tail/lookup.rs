@@ -33,12 +33,12 @@ impl Cached {
 
 impl Tail {
     /// What a channel's cursor finds at `sequence`. It skips deferred messages, which are delivered when they are due.
-    pub fn at_cursor(&self, sequence: u64) -> Lookup {
+    pub(crate) fn at_cursor(&self, sequence: u64) -> Lookup {
         self.below_mark(sequence, |due| due > 0)
     }
 
     /// What a redelivery finds at `sequence`. It has a due time of its own, so it skips no message.
-    pub fn at_redelivery(&self, sequence: u64) -> Lookup {
+    pub(crate) fn at_redelivery(&self, sequence: u64) -> Lookup {
         match self.below_mark(sequence, |_| false) {
             Lookup::Cached(..) => self.message(sequence),
             other => other,

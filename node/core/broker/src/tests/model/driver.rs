@@ -186,7 +186,7 @@ impl Driver {
                 {
                     channel.skip(&numbers);
                 }
-                topic.cancel(&selector(numbers), false).await.unwrap();
+                topic.cancel_numbers(&selector(numbers), false).await.unwrap();
             }
             TopicStep::Promote(pick) => {
                 let numbers = pick.among(list.messages.keys().copied());
@@ -194,7 +194,7 @@ impl Driver {
                 entries
                     .filter(|(number, _)| numbers.contains(number))
                     .for_each(|(_, entry)| entry.due = entry.due.min(now));
-                topic.promote(None, &selector(numbers), false).await.unwrap();
+                topic.promote_only(crate::Delays::All, None, &selector(numbers), false).await.unwrap();
             }
             TopicStep::Pause(paused) => {
                 list.paused = paused;
