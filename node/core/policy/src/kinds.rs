@@ -1,18 +1,14 @@
 //! The table of all policies. Every list of them derives from it. Pure.
 //!
-//! A new policy is a row at the end of [`KINDS`], a [`Value`], and a method of [`Policies`] that reads it. Gossip, commands and
+//! A new policy is a row of [`KINDS`], a [`Value`], and a method of [`Policies`] that reads it. Gossip, commands and
 //! HTTP carry it as text.
 
 use std::sync::Arc;
 
 use bruit_journal::Durability;
-use bruit_wire::{
-    Capability::{self, Homes, Quotas, Routes, Sorting, Throttles, UnusedChannels},
-    TopicName,
-};
+use bruit_wire::{Capability, TopicName};
 
 use self::{
-    Needs::{Always, Nothing, Wished, With},
     Scope::{Channel, Topic},
     Strictness::{Filter, History, Keeps, Limit},
     Trait::{Declarable, DropsAtOnce, GoesByClock, ReadsMessages, WaitsForTrust},
@@ -27,61 +23,61 @@ use super::{
 /// Most copies that a policy may ask for.
 pub(super) const COPIES_MAX: usize = 7;
 
-/// Rows are only appended: released lists are the first of them.
+/// In the order in which the help lists them.
 #[rustfmt::skip]
 pub(super) const KINDS: &[Kind] = &[
-    kind("backoff", Channel, (retries::backoff, written::range), Keeps, Nothing, &[Declarable],
+    kind("backoff", Channel, (retries::backoff, written::range), Keeps, &[Declarable],
         "how long a failed message waits: \"1s 10m\" for a second at first, then twice as long each time up to ten \
          minutes, or 30s for always the same"),
-    kind("concurrency", Channel, (throttle::concurrency, written::unchanged), Keeps, Always(Throttles), &[Declarable],
+    kind("concurrency", Channel, (throttle::concurrency, written::unchanged), Keeps, &[Declarable],
         "how many messages of a channel may be in flight in the whole mesh, such as 5"),
-    kind("copies", Topic, (copies, written::unchanged), Keeps, Nothing, &[],
+    kind("copies", Topic, (copies, written::unchanged), Keeps, &[],
         "1 to keep messages only on the node that takes them, up to 7 for at least that many nodes, or \
          default for as many nodes as --copies says"),
-    kind(DEAD_TO, Channel, (dead_to, written::unchanged), Keeps, Always(Routes), &[],
+    kind(DEAD_TO, Channel, (dead_to, written::unchanged), Keeps, &[],
         "the topic to which dead letters move on, such as failures"),
-    kind("dedupe", Topic, (dedupe, written::time_and_key), Filter, Nothing, &[Declarable, ReadsMessages],
+    kind("dedupe", Topic, (dedupe, written::time_and_key), Filter, &[Declarable, ReadsMessages],
         "for how long a publish with the same key as an earlier one adds nothing, such as \"5m by json:/id\""),
-    kind("durability", Topic, (durability, written::unchanged), Keeps, Nothing, &[],
+    kind("durability", Topic, (durability, written::unchanged), Keeps, &[],
         "what OK promises: fsync, or os to leave it to the operating system when messages reach the disk"),
-    kind("expire", Channel, (bounds::expire, written::limit), Limit, Nothing,
+    kind("expire", Channel, (bounds::expire, written::limit), Limit,
         &[Declarable, DropsAtOnce, WaitsForTrust, GoesByClock],
         "how old a message may be: 10m to drop what is older, or \"10m dead\" to make dead letters of it"),
-    kind("fair", Channel, (|it| Sort::parse(Sort::Fair, it), written::unchanged), Keeps, Always(Sorting),
+    kind("fair", Channel, (|it| Sort::parse(Sort::Fair, it), written::unchanged), Keeps,
         &[Declarable, ReadsMessages],
         "the key whose values take turns, so that none waits for another's backlog, such as \"by json:/tenant\""),
-    kind(HOME, Topic, (|it| either(it, "one", "any").map(Value::Home), written::unchanged), Keeps, With("one", Homes),
+    kind(HOME, Topic, (|it| either(it, "one", "any").map(Value::Home), written::unchanged), Keeps,
         &[Declarable],
         "one to have a single node store all publishes, so that order, dedupe and max-depth apply in the whole mesh, or any \
          to store each at the node that takes it. order and dedupe imply one"),
-    kind("keep", Topic, (keep, written::times_or_sizes), History, Nothing, &[Declarable, DropsAtOnce, WaitsForTrust, GoesByClock],
+    kind("keep", Topic, (keep, written::times_or_sizes), History, &[Declarable, DropsAtOnce, WaitsForTrust, GoesByClock],
         "how long or how much to keep of what everybody is done with: 7d, 50GiB, or \"7d 50GiB\""),
-    kind("lease", Channel, (retries::lease, written::time), Keeps, Nothing, &[Declarable],
+    kind("lease", Channel, (retries::lease, written::time), Keeps, &[Declarable],
         "how long a worker that consumes over HTTP has for a message, such as 5m, up to 12h"),
-    kind("max-attempts", Channel, (max_attempts, written::limit), Limit, Nothing, &[Declarable, WaitsForTrust],
+    kind("max-attempts", Channel, (max_attempts, written::limit), Limit, &[Declarable, WaitsForTrust],
         "after how many failed deliveries a message is a dead letter, such as 5, or \"5 drop\" to drop it"),
-    kind("max-depth", Channel, (bounds::max_depth, written::limit), Limit, Nothing, &[Declarable, DropsAtOnce, WaitsForTrust],
+    kind("max-depth", Channel, (bounds::max_depth, written::limit), Limit, &[Declarable, DropsAtOnce, WaitsForTrust],
         "how many messages may wait: \"100000 refuse\" to refuse publishes then, \"100000 drop\" to drop the oldest, or \
          \"100000 dead\" to make dead letters of them"),
-    kind("only", Channel, (only, written::unchanged), Filter, Nothing, &[Declarable, DropsAtOnce, WaitsForTrust, ReadsMessages],
+    kind("only", Channel, (only, written::unchanged), Filter, &[Declarable, DropsAtOnce, WaitsForTrust, ReadsMessages],
         "which messages a channel gets, such as \"json:/country = de,at\" or \"header:type ~ order.*\": the others are finished unseen"),
-    kind("order", Channel, (order, written::unchanged), Keeps, Nothing, &[Declarable, ReadsMessages],
+    kind("order", Channel, (order, written::unchanged), Keeps, &[Declarable, ReadsMessages],
         "which messages to deliver one after the other: all, or those with the same key, such as \"by json:/customer\""),
-    kind("priority", Channel, (|it| Sort::parse(Sort::Priority, it), written::unchanged), Keeps, Always(Sorting),
+    kind("priority", Channel, (|it| Sort::parse(Sort::Priority, it), written::unchanged), Keeps,
         &[Declarable, ReadsMessages],
         "where a message has a number, of which the highest is delivered first, such as \"by header:priority\""),
-    kind(QUOTA, Topic, (|it| bytes(it).map(Value::Quota), written::one_size), Keeps, Always(Quotas), &[],
+    kind(QUOTA, Topic, (|it| bytes(it).map(Value::Quota), written::one_size), Keeps, &[],
         "how much all matching topics together may store on a node before their publishes are refused, such as 10GiB"),
-    kind("rate", Channel, (throttle::rate, throttle::written_rate), Keeps, Always(Throttles), &[Declarable],
+    kind("rate", Channel, (throttle::rate, throttle::written_rate), Keeps, &[Declarable],
         "how many deliveries a channel may make in the whole mesh, with a unit of time, such as 100/s, 30/m or 5/10s"),
-    kind("start", Channel, (start, written::time_ago), Keeps, Nothing, &[Declarable],
+    kind("start", Channel, (start, written::time_ago), Keeps, &[Declarable],
         "where a new channel begins: first, or -1h for what was published in the last hour"),
-    kind(STORE, Topic, (|it| either(it, "on", "off").map(Value::Store), written::unchanged), Keeps, With("off", Routes), &[],
+    kind(STORE, Topic, (|it| either(it, "on", "off").map(Value::Store), written::unchanged), Keeps, &[],
         "off for a topic that only passes its messages on by routes, or on"),
-    kind(UNCLAIMED, Topic, (|it| unattended::limit(Value::Unclaimed, it), written::time), Limit, Wished(UnusedChannels),
+    kind(UNCLAIMED, Topic, (|it| unattended::limit(Value::Unclaimed, it), written::time), Limit,
         &[Declarable, DropsAtOnce, WaitsForTrust, GoesByClock],
         "how long messages wait for a first channel while their topic has none, such as 10m (at least 1s), or off"),
-    kind(UNUSED, Channel, (|it| unattended::limit(Value::Unused, it), written::time), Limit, Wished(UnusedChannels),
+    kind(UNUSED, Channel, (|it| unattended::limit(Value::Unused, it), written::time), Limit,
         &[Declarable, DropsAtOnce],
         "after how long without a consumer a channel is deleted with its messages, such as 1h (at least 1s), or off"),
 ];
@@ -94,7 +90,6 @@ pub struct Kind {
     pub(super) parse: Parse,
     pub(super) write: Write,
     pub(super) strictness: Strictness,
-    needs: Needs,
     traits: &'static [Trait],
     /// What to write as its value.
     pub(super) help: &'static str,
@@ -102,7 +97,7 @@ pub struct Kind {
 
 /// Reads a value as it is stored.
 type Parse = fn(&str) -> Option<Value>;
-/// Turns a value as people type it into one that every release reads. What it does not understand stays as it is.
+/// Turns a value as people type it into one that [`Parse`] reads. What it does not understand stays as it is.
 type Write = fn(&str) -> String;
 
 /// What a policy's pattern names.
@@ -123,18 +118,6 @@ pub(super) enum Strictness {
     Filter,
     /// The one that retains less. None is stricter than any.
     History,
-}
-
-/// What nodes have to be able to do, for a policy that the first release did not have.
-#[derive(Debug, Clone, Copy)]
-enum Needs {
-    Nothing,
-    /// It cannot be set while a node lacks this.
-    Always(Capability),
-    /// The same for this value.
-    With(&'static str, Capability),
-    /// A node without this ignores it, which loses nothing. Unless the value is `off`, users are told.
-    Wished(Capability),
 }
 
 /// What other parts of the node ask about a policy.
@@ -208,11 +191,10 @@ const fn kind(
     scope: Scope,
     (parse, write): (Parse, Write),
     strictness: Strictness,
-    needs: Needs,
     traits: &'static [Trait],
     help: &'static str,
 ) -> Kind {
-    Kind { key, scope, parse, write, strictness, needs, traits, help }
+    Kind { key, scope, parse, write, strictness, traits, help }
 }
 
 impl Kind {
@@ -240,18 +222,14 @@ impl Kind {
         false
     }
 
-    /// What every node has to be able to do before this value can be set.
-    pub fn required(&self, value: &str) -> Option<Capability> {
-        match self.needs {
-            Always(capability) => Some(capability),
-            With(needing, capability) => (value == needing).then_some(capability),
-            Nothing | Wished(_) => None,
-        }
+    /// None: every member follows every policy.
+    pub const fn required(&self, _value: &str) -> Option<Capability> {
+        None
     }
 
-    /// What a node has to be able to do to follow a policy that can be set without it.
+    /// None, for the same reason.
     pub const fn wished(&self) -> Option<Capability> {
-        if let Wished(capability) = self.needs { Some(capability) } else { None }
+        None
     }
 }
 
