@@ -155,7 +155,7 @@ impl Arrival {
     }
 }
 
-/// The same in every release. Names that differ in one character get numbers far apart.
+/// Stored, so it must never change. Names that differ in one character get numbers far apart.
 fn hash(text: &str) -> u64 {
     let mix = |hash: u64, byte: u8| {
         let product = (hash ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15);

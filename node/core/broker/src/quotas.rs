@@ -128,7 +128,7 @@ impl Quotas {
         let refuses =
             |quota: &Quota<'_>| accounts.get(quota.pattern).is_some_and(|it| it.refuses(quota.limit, charge));
         let Some(Quota { pattern, .. }) = policies.quotas_of(topic).find(refuses) else { return Ok(()) };
-        // Older nodes, and clients of NSQ's protocol, go by the first words.
+        // NSQ's frames have no field for a code, so clients go by the first words.
         let why = format!("quota {pattern} is full: consume or delete messages, or have it raised");
         Err(Refused::Full(why.into()))
     }

@@ -1,4 +1,4 @@
-//! Deletions and orders to empty that went through a release without boundaries, and arrive late. They go by their time.
+//! Deletions and orders to empty that arrive late and have no boundaries, as in old stored catalogues. They go by their time.
 
 use std::sync::Arc;
 

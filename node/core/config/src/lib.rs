@@ -37,7 +37,7 @@ pub enum Role {
     Lookup,
 }
 
-/// The settings of a node. Those that came after 0.4.0 are in [`Options`].
+/// The settings of a node. The rest are in [`Options`].
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The purpose of the node.

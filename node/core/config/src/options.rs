@@ -4,10 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use bruit_access::auth::AuthOptions;
 
-/// The settings that a node has gained since 0.4.0.
-///
-/// Programs build [`Config`](crate::Config) and its parts field by field, so those cannot get new ones. This type can: begin
-/// with [`Options::default`], and assign to its fields.
+/// The settings of a node beside its [`Config`](crate::Config). Begin with [`Options::default`], and assign to its fields.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Options {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bruit_wire::ChannelName;
 
-/// What an entry declares for each channel that it pushes. It is apart because `PushTarget` is released, and cannot get a field.
+/// What an entry declares for each channel that it pushes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PushDeclaration {
     /// The topic or pattern, and the channel, of its entry.

@@ -41,7 +41,7 @@ impl QueuedAt {
         Self { ms: if ms % PERIOD == LEASE { ms + GRAIN } else { ms }, cause: None, in_failover }
     }
 
-    /// The first time from `wall_ms` on that says "the end of a lease". To earlier releases it is that of a delay.
+    /// The first time from `wall_ms` on that says "the end of a lease".
     ///
     /// Those write any grain for a delay, but never a cause, so a channel that `follows` its topic adds one where there is
     /// room. A delay that is taken for a lease ends at the same time.
@@ -129,7 +129,7 @@ mod tests {
                 assert!(follows || QueuedAt::decode(due).death().is_none());
                 assert!(!QueuedAt::is_lease(QueuedAt::after(wall, in_failover).encode(), follows));
             }
-            assert!(!QueuedAt::is_lease(wall / GRAIN * GRAIN, true), "a delay of 0.2.0");
+            assert!(!QueuedAt::is_lease(wall / GRAIN * GRAIN, true), "a delay that 0.2.0 has stored");
         }
     }
 

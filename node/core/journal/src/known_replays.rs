@@ -10,7 +10,7 @@
 //!
 //! A replay keeps its id at every node that continues it. So it is news to each node once.
 //!
-//! A record of redeliveries holds each range of a replay as two *markers*: entries without messages, which every release skips.
+//! A record of redeliveries holds each range of a replay as two *markers*: entries without messages.
 
 use std::{collections::BTreeMap, ops::Range};
 

@@ -169,7 +169,7 @@ const KIND_REQUEUED: u8 = 3;
 const KIND_CONTROL: u8 = 4;
 const KIND_INDEX: u8 = 5;
 const KIND_REDELIVERED: u8 = 6;
-/// Laid out like [`KIND_MESSAGES`]. A version that does not know headers would send them to consumers, and refuses this kind.
+/// Laid out like [`KIND_MESSAGES`]. Any of its messages may have headers.
 const KIND_WITH_HEADERS: u8 = 7;
 
 /// From this length on, carrying a checksum over to a record with another name is cheaper than computing it again.

@@ -1,7 +1,7 @@
 //! The filter language: conditions on a message's headers and body, as people write them. Pure.
 //!
-//! Commands and searches take all of it. The policy `only` and routes store only keys with `=` and `~`, since an earlier release
-//! would misread another sign, and drop messages.
+//! Commands and searches take all of it. The policy `only` and routes store only keys with `=` and `~`. Nodes split a stored
+//! value at those, so they would misread another sign, and drop messages.
 
 use std::fmt;
 

@@ -12,7 +12,7 @@ pub(super) struct Date {
     numbers: Vec<i64>,
     /// Minutes ahead of UTC.
     offset: Option<i64>,
-    /// As it was written, with two digits from month to second. Nodes of 0.4.0 compare this as a text.
+    /// As it was written, with two digits from month to second. Texts that are no dates are compared with this.
     pub(super) padded: String,
 }
 

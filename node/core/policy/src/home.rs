@@ -15,8 +15,8 @@ use super::{DEAD_SUFFIX, ERRORS, EVENTS, Key, Policies, Value};
 
 /// The key of the policy.
 pub const HOME: &str = "home";
-/// The policy in which 0.2.0 keeps the home of an SQS FIFO queue. Later releases keep it up to date, and take no orders from users
-/// through it.
+/// The policy that names the home of an SQS FIFO queue. A catalogue that 0.2.0 has stored says that nowhere else. Nodes take no
+/// orders from users through it.
 pub const SQS_HOME: &str = "sqs-home";
 /// The header by which a FIFO queue recognises repeats.
 pub const SQS_DEDUPE: &str = "aws.dedupe";
@@ -38,7 +38,7 @@ pub struct HomeRule {
 /// Which of the topics that [need a home](Policies::needs_home) get one without asking for it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Implied {
-    /// None, since a member of an earlier release would go on storing its own publishes.
+    /// None, since a member that implies no homes would go on storing its own publishes.
     #[default]
     Never,
     /// Those that have had one. A single node needs no home, and one whose mesh keeps no copies could not be replaced.
@@ -68,7 +68,7 @@ pub struct Gate {
 impl Gate {
     /// The header that says in which term a message was accepted.
     pub const TERM: &str = "bruit.term";
-    /// The same in a FIFO queue, where 0.2.0 looks for it.
+    /// The same in a FIFO queue.
     pub const HEADER: &str = "aws.term";
 
     /// The header that says by how many ms a message's timestamp is too late, if its home has known that.
@@ -166,7 +166,7 @@ impl Policies {
         Arc::clone(&self.home_rule)
     }
 
-    /// Whether a topic is that of an SQS FIFO queue. Such a queue has a home without a policy that 0.2.0 would not know.
+    /// Whether a topic is that of an SQS FIFO queue. Such a queue has a home without the policy `home`.
     pub fn is_fifo(&self, topic: &str) -> bool {
         self.index.naming(topic).iter().any(|(policy, value)| match value {
             Value::Dedupe(dedupe) => {
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_left_alone_keeps_its_homes_and_an_older_member_suspends_them() {
+    fn a_node_that_is_left_alone_keeps_its_homes_and_a_member_that_implies_none_suspends_them() {
         let gates = Gates { term: 2, open: BTreeMap::new(), replays: BTreeMap::new() };
         let homes = |implied| {
             let policies = under(implied, 2, &["* dedupe 5m by body", "asked home one"]);

@@ -8,8 +8,7 @@ use siphasher::sip::SipHasher13;
 
 use super::{Policies, Policy, Value, doubts, index::Entry, key::Key};
 
-/// How a channel's filter with several conditions is written: `either A || B`. Releases up to 0.5.0 find no key in that, and so
-/// deliver all messages.
+/// How a channel's filter with several conditions is written: `either A || B`.
 pub(super) const EITHER: &str = "either ";
 pub(super) const OR: &str = " || ";
 
@@ -45,8 +44,8 @@ impl Only {
         Some(Self { others, needs_headers, ..last })
     }
 
-    /// Parse `KEY = a,b`, or `where KEY = "a, b", "c"`: the first release has only the former. `KEY ~ a*,b*` has
-    /// patterns. They contain no `=`, at which earlier releases would split the text, and then filter out everything.
+    /// Parse `KEY = a,b`, or `where KEY = "a, b", "c"`. `KEY ~ a*,b*` has patterns. They contain no `=`, since a text
+    /// with that sign is a comparison.
     pub(super) fn parse(value: &str) -> Option<Self> {
         if let Some((key, values)) = value.strip_prefix("where ").and_then(|rest| rest.split_once(" = ")) {
             let values = serde_json::from_str(&format!("[{values}]")).ok()?;

@@ -175,7 +175,7 @@ mod tests {
         for present in ["body = a || b", "body = a || body = b"] {
             assert_eq!(join(present, 100), None, "{present}");
         }
-        // As in releases that know no alternatives.
+        // Alternatives are for a channel's filter alone, and not for a condition or a route.
         assert_eq!(Only::parse(either), None);
         assert!(crate::routes::written(either).is_err());
     }

@@ -1,4 +1,4 @@
-//! Understands policies as people write them, and writes them as every released version reads them. Pure.
+//! Understands policies as people write them, and writes them in the form that nodes store and compare. Pure.
 
 use bruit_wire::{parse_duration, parse_size};
 
@@ -42,7 +42,7 @@ impl Policy {
         }
     }
 
-    /// The same policy in the words of the first release, if these can say it.
+    /// The same policy in its stored form.
     ///
     /// # Errors
     /// Something is wrong with the policy. The error says what to write.
@@ -168,13 +168,13 @@ fn only(text: &str) -> Result<String, String> {
     if values.iter().all(is_plain) && !needs_quotes {
         return Ok(plain);
     }
-    // The first release refuses this, and so delivers all messages: it would look for the parts between the commas.
+    // The plain form would split these values at commas, or trim them.
     let values: Vec<String> =
         values.iter().map(|value| serde_json::Value::from(value.as_str()).to_string()).collect();
     Ok(format!("where {key} = {}", values.join(", ")))
 }
 
-/// The key and the patterns of `header:ce-type ~ order.*`. A text with `=` is a comparison, as it has always been.
+/// The key and the patterns of `header:ce-type ~ order.*`. A text with `=` is a comparison.
 fn patterns(text: &str) -> Option<(&str, Vec<&str>)> {
     let (key, patterns) = text.split_once(" ~ ").filter(|_| !text.contains('='))?;
     let patterns = patterns.split(',').map(str::trim).map(|it| quoted(it).map_or(it, |(inner, _)| inner));
@@ -183,7 +183,8 @@ fn patterns(text: &str) -> Option<(&str, Vec<&str>)> {
 
 /// Understand `json:/country = de,at` with other signs, quotes and brackets.
 ///
-/// What the first release took for a part of a value may be one. So it stays among the values wherever that makes sense.
+/// Such a mark may be part of a value, and a filter that misses a value drops messages. So the text with the mark stays among
+/// the values wherever that makes sense.
 fn comparison(text: &str) -> Result<Comparison<'_>, String> {
     let (key, text, is_spaced) = sides(text.strip_prefix("where ").unwrap_or(text))?;
     let mut doubt = doubts::of_comparison(key, text, is_spaced);
@@ -345,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn times_and_sizes_have_one_unit_that_every_version_knows() {
+    fn times_and_sizes_are_stored_with_one_unit() {
         for (key, typed, means) in [
             ("expire", "1h30m", "90m"),
             ("expire", "1h30m dead", "90m dead"),
@@ -379,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_doubted_now_is_read_as_before_where_it_is_stored() {
+    fn what_is_doubted_when_typed_is_still_read_where_it_is_stored() {
         for (key, typed, stored) in [
             ("only", "json:/amount >= 500", "json:/amount > = 500"),
             ("only", "json:/amount === 900", "json:/amount = = 900"),

@@ -344,7 +344,7 @@ impl SubjectEntry {
         let matcher = Regex::new(&format!("^{expression}$"))
             .map_err(|_| "a subject can have each placeholder only once".to_owned())?;
 
-        // The sample has the patterns as they are written, as in every release.
+        // The sample has the patterns as they are written.
         let samples = Vec::from_iter(names.iter().map(|name| (*name, *name)));
         let mut sample = rights.grant_by(&samples, Allowed::as_written)?;
         sample.identity = format!("{subject} {}", rights.identity).trim_end().to_owned();

@@ -49,7 +49,7 @@ impl Channel {
     /// How many messages wait that none of its consumers takes. If there are none, the broker
     /// [names the channel](crate::Broker::unclaimed_channels) once there may be some.
     ///
-    /// These released names have nothing to do with the policy `unclaimed`, which is about topics without channels.
+    /// These names have nothing to do with the policy `unclaimed`, which is about topics without channels.
     pub fn unclaimed(self: &Arc<Self>) -> u64 {
         let mut state = self.state.lock();
         let waiting = self.deliverable(&state);

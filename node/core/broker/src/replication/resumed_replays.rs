@@ -3,7 +3,8 @@
 //! An owner *adopts* those that it has not heard of: it queues their messages, and takes their ids. A replica that names one of
 //! them later then has no news. A served topic gets ids [through its copy](super::missed_replays) instead.
 //!
-//! Releases up to 0.5.0 name no replays. What they have marked as queued in a failover is continued under a new id.
+//! Copies that releases up to 0.5.0 have stored name no replays. What is marked there as queued in a failover is continued under
+//! a new id.
 
 use std::sync::Arc;
 

@@ -335,7 +335,7 @@ impl Committer {
         for Move { topic, from, span, due, frames } in
             moves.into_iter().filter(|moved| !moved.topic.is_closed())
         {
-            // Beside their old records they would lie out of order, and releases up to 0.3.0 skip such messages.
+            // Beside their old records they would lie out of order, in a stretch that holds them twice.
             if from == self.writer.segment() {
                 self.writer.roll().await?;
             }

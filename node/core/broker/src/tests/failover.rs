@@ -446,7 +446,7 @@ async fn a_replay_that_a_replica_has_missed_leaves_its_word_on_the_other_channel
     assert_eq!([replayed, other].map(|consumer| consumer.channel.stats().depth), [1, 0]);
 }
 
-/// Earlier releases list deferred publishes among the dead letters.
+/// A stored copy may list deferred publishes among the dead letters.
 #[tokio::test]
 async fn a_message_that_is_still_in_its_channel_at_the_replica_stays_in_it_here() {
     let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);

@@ -155,7 +155,7 @@ impl Topic {
 
     fn record_mark(&self, core: &mut Core, mark: u64) {
         core.backlog.recorded = mark;
-        // An empty range moves the mark and drops nothing, in every release.
+        // An empty range moves the mark and drops nothing.
         self.change(core, None, Op::TopicEmptied { from: mark, to: mark });
     }
 }

@@ -76,7 +76,7 @@ impl Topic {
             }
             tail.mark()
         });
-        // An empty range moves the fan-out mark and drops nothing, in every release.
+        // An empty range moves the fan-out mark and drops nothing.
         self.change(&mut core, None, Op::TopicEmptied { from: mark, to: mark });
     }
 }

@@ -1,7 +1,6 @@
-//! Carries out late news by its time, for commands that went through a release without [boundaries](super::boundaries).
+//! Carries out late news by its time, for commands without [boundaries](super::boundaries).
 //!
-//! A deletion takes what was published before it, and a channel gets what was published after it was made. That is off by as
-//! much as two clocks differ.
+//! A deletion takes what was published before it. That is off by as much as two clocks differ.
 
 use std::sync::Arc;
 

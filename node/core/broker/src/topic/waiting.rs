@@ -8,7 +8,7 @@
 //! A *listener* is an `#ephemeral` channel. It moves the mark like any other, so it reads the backlog once, and pins nothing that
 //! comes later. But it does not take the backlog, which is noted here. So is what a late deletion leaves of the last channel.
 //!
-//! In the journal, these messages are held by [`HOLDER`]. Every release checkpoints, copies and retains that as a channel of dead
+//! In the journal, these messages are held by [`HOLDER`]. That is checkpointed, copied and retained as a channel of dead
 //! letters. No running topic has such a channel.
 
 use std::sync::{Arc, atomic::Ordering};

@@ -30,7 +30,7 @@ const ASIDE_MAX: usize = 50_000;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Filter {
     only: Arc<Only>,
-    /// Whether messages may have lost their headers: they come from copies, which a node of an earlier release may have made.
+    /// Whether messages may have lost their headers: they come from copies, and those that 0.1.0 has stored have none.
     may_lack_headers: bool,
 }
 

@@ -4,7 +4,7 @@
 //! the writer's, that time is an hour away. But no replay or redrive ever pauses for more than a second, whatever its rate. So a
 //! longer gap before a due time is an error of the clocks, and is left out.
 //!
-//! A retry or lease is stored with its length, and never waits for longer than that. Releases up to 0.3.0 store none. But if the
+//! A retry or lease is stored with its length, and never waits for longer than that. Releases up to 0.3.0 stored none. But if the
 //! topic has a message that is stamped in the future, its owner's clock was ahead by at least that much, and their retries come
 //! earlier by the same. Only timers move: what is stored, and decides expiry, stays.
 

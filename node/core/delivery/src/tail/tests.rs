@@ -50,11 +50,7 @@ fn a_restart_counts_the_same() {
     let after = Tail::new(before.runs.clone(), before.end(), before.mark());
     assert_eq!((after.shown(), after.hidden()), (before.shown(), before.hidden()));
     assert_eq!((before.shown(), before.hidden()), (5, hidden(2, 4)));
-    assert_eq!(
-        before.count(Range { start: 10, end: 8 }),
-        0,
-        "a cursor of an older version may be behind the mark"
-    );
+    assert_eq!(before.count(Range { start: 10, end: 8 }), 0, "a stored cursor may be behind the mark");
 }
 
 #[test]

@@ -10,7 +10,7 @@
 //!      passes, or is overdue
 //! ```
 //!
-//! One that does not answer in time is replaced by two. Nodes of earlier releases never pass, and a few rounds reach them all.
+//! One that does not answer in time is replaced by two. So a few rounds reach them all, even if none passes.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},

@@ -127,7 +127,7 @@ impl KeySet {
             }
         }
         match set.len() {
-            // Earlier releases start with such a set. The node then reports that it can verify nobody.
+            // The node starts with such a set, and reports that it can verify nobody.
             0 if has_public_key => Ok(set),
             0 => {
                 let first = set.skipped.first().map(|it| format!("; {it}")).unwrap_or_default();
