@@ -56,7 +56,7 @@ impl Sketch {
     /// The latency in ns that the fraction `quantile` (0 to 1) of all latencies does not exceed; 0 if there are
     /// none.
     #[must_use]
-    pub fn quantile(&self, quantile: f64) -> u64 {
+    pub(crate) fn quantile(&self, quantile: f64) -> u64 {
         let wanted = ((quantile * self.len() as f64).ceil() as u64).max(1);
         let mut seen = 0;
         for (at, count) in self.counts.iter().enumerate() {

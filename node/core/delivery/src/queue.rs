@@ -262,7 +262,7 @@ impl Queue {
     }
 
     /// Correct the count when the cursor has reached the mark: it still misses messages found damaged on the way.
-    pub fn caught_up(&mut self, tail: &Tail) {
+    pub(crate) fn caught_up(&mut self, tail: &Tail) {
         self.cursor.passed = tail.shown();
     }
 

@@ -50,12 +50,12 @@ struct Runs {
 
 impl Tracks {
     /// The highest class comes first.
-    pub const fn by_rank() -> Self {
+    pub(crate) const fn by_rank() -> Self {
         Self { by_class: BTreeMap::new(), turns: None, bytes: 0 }
     }
 
     /// The classes take turns.
-    pub const fn in_turns() -> Self {
+    pub(crate) const fn in_turns() -> Self {
         Self { by_class: BTreeMap::new(), turns: Some(VecDeque::new()), bytes: 0 }
     }
 
@@ -69,7 +69,7 @@ impl Tracks {
     }
 
     /// The highest class that has messages, if that is the one to come first.
-    pub fn highest(&self) -> Option<i64> {
+    pub(crate) fn highest(&self) -> Option<i64> {
         self.by_class.keys().next_back().copied().filter(|_| self.turns.is_none())
     }
 
@@ -79,7 +79,7 @@ impl Tracks {
     }
 
     /// How many classes take turns.
-    pub fn in_turn(&self) -> usize {
+    pub(crate) fn in_turn(&self) -> usize {
         self.turns.as_ref().map_or(0, VecDeque::len)
     }
 
@@ -89,7 +89,7 @@ impl Tracks {
     }
 
     /// Whether the first deliveries of a class have got beyond a message.
-    pub fn has_passed(&self, class: i64, sequence: u64) -> bool {
+    pub(crate) fn has_passed(&self, class: i64, sequence: u64) -> bool {
         self.by_class.get(&self.with_room(class)).is_some_and(|track| sequence < track.lines[0].front.start)
     }
 

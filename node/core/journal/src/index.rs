@@ -236,7 +236,7 @@ impl RunList {
     }
 
     /// How many of the numbers `from..to` starts have left out.
-    pub fn left_out(&self, from: u64, to: u64) -> u64 {
+    pub(crate) fn left_out(&self, from: u64, to: u64) -> u64 {
         let gaps = self.missing(from, to).into_iter().map(|(first, end)| end - first);
         gaps.filter(|gap| *gap >= LEFT_OUT).sum()
     }

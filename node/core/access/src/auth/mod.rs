@@ -311,12 +311,7 @@ impl Auth {
             && self.tokens.as_ref().is_some_and(|tokens| tokens.look_up(secret).0.is_some())
     }
 
-    /// The first token that has an access key. Only the file of tokens has those.
-    pub fn signer(&self, access_key: &str) -> Option<Signer> {
-        self.signers(access_key).into_iter().next()
-    }
-
-    /// All tokens that have it.
+    /// The tokens that have an access key. Only the file of tokens has those.
     pub fn signers(&self, access_key: &str) -> Vec<Signer> {
         self.tokens.as_ref().map(|tokens| tokens.signers(access_key)).unwrap_or_default()
     }

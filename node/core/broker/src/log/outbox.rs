@@ -334,11 +334,6 @@ impl Outbox {
         self.state.lock().extra_ms = extra_ms;
     }
 
-    /// By how much they are [extended](Self::extend_timeouts).
-    pub fn extra_ms(&self) -> u64 {
-        self.state.lock().extra_ms
-    }
-
     /// Return whether nothing depends on the time. If so, the next tick can wait until it is [wanted](Self::tick_wanted).
     pub fn rest(&self) -> bool {
         let mut state = self.state.lock();

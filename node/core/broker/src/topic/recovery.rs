@@ -48,7 +48,10 @@ impl Topic {
         mut replays: ByChannel,
         beginnings: &Beginnings,
     ) -> Arc<Self> {
-        debug_assert!(!key.is_replica() || beginnings.is_empty(), "{key} is a copy, and has beginnings");
+        debug_assert!(
+            !key.is_replica() || *beginnings == Beginnings::default(),
+            "{key} is a copy, and has beginnings"
+        );
         let RecoveredTopic { state, runs, lost, finished_damaged } = recovered;
 
         // The messages come first, since every channel is a cursor over them.

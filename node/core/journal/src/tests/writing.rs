@@ -7,7 +7,7 @@ use bruit_wire::TopicKey;
 use super::{
     super::{
         Opened, Run, RunList, open,
-        record::{NewRecord, Op, Span},
+        record::Span,
         segment::{FIRST_RECORD, FORMAT, FileKind, kind_of, segment_name},
         writer::{Full, Writer},
     },
