@@ -18,9 +18,11 @@
 mod agenda;
 pub(crate) mod barrier;
 pub(crate) mod barrier_messages;
+pub(crate) mod by_time;
 pub(crate) mod cancellations;
 pub(crate) mod channel_ages;
 pub mod defaults;
+pub(crate) mod deletion_news;
 pub(crate) mod follow;
 pub(crate) mod late_drops;
 pub(crate) mod late_policies;

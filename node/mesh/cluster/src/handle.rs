@@ -3,6 +3,7 @@
 //! This file has the views, and each module one other subject. Whatever takes more than a few lines belongs in
 //! [`changes`](crate::changes), [`membership`](crate::membership), [`unused`](crate::unused) or [`transport`](crate::transport).
 
+mod by_time;
 mod connections;
 mod forgetting;
 mod keys;
@@ -10,7 +11,6 @@ pub(crate) mod limits;
 mod members;
 mod names;
 mod notes;
-mod older;
 mod policies;
 mod questions;
 mod unused;

@@ -11,8 +11,8 @@ use bruit_wire::{ChannelName, TopicName};
 
 use super::{
     Changes,
+    by_time::{self, NewChannels},
     follow::{self, beginnings, endings::Endings},
-    older::by_time::{self, NewChannels},
     unheard::Contact,
 };
 use crate::core::Core;
@@ -23,7 +23,7 @@ pub(crate) struct Local {
     told: BTreeMap<TopicName, Held>,
     pub(crate) contact: Contact,
     endings: Endings,
-    of_older_nodes: NewChannels,
+    by_time: NewChannels,
 }
 
 /// The numbers of a topic and of its channels.
@@ -98,7 +98,7 @@ impl Local {
     pub(crate) fn obey(&mut self, changes: &Arc<Changes>, command: Command) {
         let core = &changes.core;
         if !matches!(command, Command::CreateChannel { .. }) {
-            self.of_older_nodes.create(&changes.membership);
+            self.by_time.create(&changes.membership);
         }
         match command {
             Command::CreateChannel { topic, channel } => {
@@ -106,7 +106,7 @@ impl Local {
                 if core.state.lock().mesh.was_made_at_positions(&name) {
                     changes.agenda.lock().to_follow.insert(name);
                 } else {
-                    self.of_older_nodes.add(core, name);
+                    self.by_time.add(core, name);
                 }
             }
             Command::Delete { name, number } => {
@@ -128,7 +128,7 @@ impl Local {
 
     /// Carry out the commands so far.
     pub(crate) fn follow(&mut self, changes: &Arc<Changes>) {
-        self.of_older_nodes.create(&changes.membership);
+        self.by_time.create(&changes.membership);
         follow::follow(changes, &mut self.endings);
     }
 

@@ -3,9 +3,6 @@
 //! While a member runs one, all removals are of that kind. They compare one node's clock with the stamps of another's messages,
 //! and may be carried out more than once. `node/manual/upgrading.md` tells users what that means.
 
-pub(crate) mod by_time;
-pub(crate) mod deletions;
-
 use bruit_gossip::Capability;
 
 use crate::core::Core;

@@ -3,7 +3,7 @@
 use bruit_wire::peer::Purpose;
 
 use crate::{
-    changes::{older, tombstone},
+    changes::{deletion_news, tombstone},
     core::Core,
     handle::MeshHandle,
     membership::{ask, exchange, invitations, keys},
@@ -23,7 +23,7 @@ pub(super) async fn serve(mesh: MeshHandle, incoming: Incoming) {
         Purpose::Keys => keys::serve(membership, from, stream).await,
         Purpose::Hide => tombstone::serve(changes, stream).await,
         Purpose::Barrier => barriers::serve(unused, from, stream).await,
-        Purpose::News => older::deletions::serve(changes, from, stream).await,
+        Purpose::News => deletion_news::serve(changes, from, stream).await,
         Purpose::Ask => ask::serve(membership, stream).await,
         Purpose::Clock => standing::serve(membership, stream).await,
         Purpose::Invite => invitations::serve(membership, from, stream).await,

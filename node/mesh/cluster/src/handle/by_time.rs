@@ -3,7 +3,7 @@
 use bruit_gossip::{Input, Member, MemberState, Name, Removal};
 
 use super::MeshHandle;
-use crate::changes::older::{self, by_time, deletions};
+use crate::changes::{by_time, deletion_news, older};
 
 impl MeshHandle {
     /// Whether a member, live or away, is known to run a release without positions.
@@ -18,7 +18,7 @@ impl MeshHandle {
 
     /// Wait until all nodes that can be reached have carried out the deletion of a name, even those that do not hold it.
     pub async fn spread_deletion(&self, name: &Name) {
-        deletions::tell(&self.membership, name).await;
+        deletion_news::tell(&self.membership, name).await;
     }
 
     /// Make a name known in the mesh, even if no node holds it.
