@@ -33,9 +33,8 @@ use crate::{
 const ELSEWHERE: u8 = 6;
 const CLAIM: u8 = 7;
 
-/// A datagram about clones. Releases up to 0.4.0 drop it.
+/// A datagram about clones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CloneDatagram {
     /// The sender knows a live member with the receiver's id at another address.
     Elsewhere(Peer),

@@ -141,7 +141,7 @@ pub enum Input<'a> {
     News {
         /// That member.
         sender: NodeId,
-        /// What [`Mesh::news_of_deletion`](crate::Mesh::news_of_deletion) returned there.
+        /// One piece of the catalogue's news.
         news: &'a [u8],
     },
     /// The time given by [`Mesh::next_timeout`](crate::Mesh::next_timeout) has come. Harmless when early.

@@ -49,10 +49,9 @@ pub use bruit_wire::{Capabilities, Capability};
 pub use catalogue::{
     Absence, Boundary, BoundaryId, Catalogue, CatalogueStats, Entry, FAILOVER_OWNERS_MAX, Heard, Home,
     HomeChange, Lag, Leaver, LeftBehind, LeftSums, LeftTopic, LogEnd, Merged, NEWS_MAX, NewsKey, PAUSES_MAX,
-    POLICIES_MAX, POLICY_MAX, Policy, PolicyHistory, Removal, Seniority, Storage, Term, Unsaved, Verb, rank,
-    saved_notes,
+    POLICIES_MAX, POLICY_MAX, Policy, PolicyEdit, PolicyHistory, PushPattern, Removal, Seniority, Step,
+    Storage, Term, Unlisted, Unsaved, Verb, rank, saved_notes,
 };
-pub use catalogue::{PolicyEdit, PushPattern, Step, Unlisted};
 pub use clones::{Claim, CloneDatagram, Precedence};
 pub use config::view_interval;
 pub use digest::{Digest, Payload};
@@ -63,9 +62,9 @@ pub use event::{
 pub use identity::{Identity, IdentityError, InvalidNodeId, NodeId};
 pub use interest::{ChannelHash, Interest};
 pub use keyring::{Fingerprint, InvalidFingerprint, KEYS_MAX, Keyring, KeyringError};
-pub use mesh::{CallsElsewhere, FORGET_AFTER_MAX};
 pub use mesh::{
-    Excerpt, ExchangeError, Mesh, REMEMBERED, Setup, answered_identity, ask_identity, asked_identity,
+    CallsElsewhere, Excerpt, ExchangeError, FORGET_AFTER_MAX, Mesh, REMEMBERED, Setup, answered_identity,
+    ask_identity, asked_identity,
 };
 pub use peer::Peer;
 pub use profile::Profile;

@@ -75,7 +75,7 @@ pub struct Setup {
     pub profile: Profile,
     /// The seed of all random choices.
     pub random: [u8; 32],
-    /// The last result of [`Mesh::names_to_save`] in an earlier life.
+    /// What [`Mesh::take_unsaved`] has returned in an earlier life.
     pub saved: Option<Bytes>,
 }
 
@@ -366,12 +366,6 @@ impl Mesh {
         self.catalogue.deleted_at(name).ms()
     }
 
-    /// Return what tells another node that a name was deleted, if it was: see [`Input::News`].
-    #[must_use]
-    pub fn news_of_deletion(&self, name: &Name) -> Option<Bytes> {
-        self.catalogue.news_of_deletion(name)
-    }
-
     /// Return the deletions and orders to empty that this node has heard of since `elapsed`: see [`Now::elapsed`].
     #[must_use]
     pub fn removals_since(&self, elapsed: Duration) -> Vec<Removal> {
@@ -386,12 +380,8 @@ impl Mesh {
         entries.filter(move |entry| entry.is_active() || !is_gone(&entry.peer))
     }
 
-    /// Return what to keep on disk for [`Setup::saved`], if it has changed since the last call.
-    pub fn names_to_save(&mut self) -> Option<Vec<u8>> {
-        self.take_unsaved(true).map(|unsaved| unsaved.bytes)
-    }
-
-    /// Like [`names_to_save`](Self::names_to_save), but only the changes, unless the caller `wants_whole` or they do not suffice.
+    /// Return what to keep on disk for [`Setup::saved`], if that has changed since the last call. These are only the changes, unless
+    /// the caller `wants_whole` or they do not suffice.
     pub fn take_unsaved(&mut self, wants_whole: bool) -> Option<crate::Unsaved> {
         let version = self.catalogue.changed_names();
         let has_changed = std::mem::replace(&mut self.saved_names, version) != version;

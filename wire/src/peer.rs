@@ -31,12 +31,6 @@ pub const LEASES: u8 = 4;
 /// The version with which streams can move.
 pub const MOVES: u8 = 5;
 
-/// Whether the release that gossip names for a node speaks only versions before [`SIDECAR`].
-#[deprecated = "ask `bruit_gossip::View::lacks` for `Capability::Headers`"]
-pub fn drops_headers(release: &str) -> bool {
-    release.starts_with("0.1.")
-}
-
 /// Version of the hello.
 const VERSION: u8 = 1;
 /// Length of a hello before the cluster name, in bytes.

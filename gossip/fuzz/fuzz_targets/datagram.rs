@@ -45,7 +45,7 @@ fuzz_target!(|steps: Vec<(u8, u16, &[u8])>| {
                 to_victim.push(datagram.to_vec());
             }
         }
-        let _ = (victim.view(clock), victim.stats(clock), victim.next_timeout(), victim.names_to_save());
+        let _ = (victim.view(clock), victim.stats(clock), victim.next_timeout(), victim.take_unsaved(true));
     }
 });
 

@@ -42,7 +42,7 @@ fuzz_target!(|input: (u8, u16, &[u8], &[u8])| {
     one.exchange_over(now, &peer(2), Some(1));
     for mesh in [&mut one, &mut two] {
         mesh.handle(now, Input::Timeout);
-        let _ = (mesh.view(now), mesh.stats(now), mesh.names_to_save());
+        let _ = (mesh.view(now), mesh.stats(now), mesh.take_unsaved(true));
         while let Some(output) = mesh.poll_output() {
             // What a peer says may add channels to topics that are here, and delete what is.
             if let Output::Broker(bruit_gossip::Command::CreateChannel { topic, .. }) = output {

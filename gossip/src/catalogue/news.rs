@@ -177,13 +177,6 @@ fn texts(name: &Name) -> (&str, Option<&str>) {
 }
 
 impl Catalogue {
-    /// The news that a name was deleted, if it was.
-    pub(crate) fn news_of_deletion(&self, name: &Name) -> Option<Bytes> {
-        let (topic, channel) = texts(name);
-        let Mark { made, gone } = self.names.mark_of(topic, channel);
-        News::Mark { topic, channel, made, gone }.to_bytes().filter(|_| gone > Stamp::NEVER)
-    }
-
     /// The marks of a channel and its topic. For a topic, that of its latest channel, which a deletion has to come after.
     pub(crate) fn news_of_name(&self, name: &Name) -> Vec<Vec<u8>> {
         let (topic, channel) = texts(name);

@@ -95,11 +95,8 @@ impl Mesh {
     }
 
     /// Take in what a member has brought. It tells the others itself, and exchanges reach the rest.
-    pub fn hear_excerpt(&mut self, now: Now, sender: NodeId, excerpt: &Excerpt) {
-        self.accept_excerpt(now, sender, excerpt);
-    }
-
-    /// The same, but return `false` if a part was refused because its stamp is days ahead.
+    ///
+    /// Return `false` if a part was refused because its stamp is days ahead.
     pub fn accept_excerpt(&mut self, now: Now, sender: NodeId, excerpt: &Excerpt) -> bool {
         let mut heard = Vec::from_iter(excerpt.notes.iter().map(|note| self.catalogue.hear_note(now, note)));
         heard.extend(excerpt.marks.iter().map(|mark| self.catalogue.hear(now, sender, mark)));
@@ -130,13 +127,9 @@ impl Mesh {
         self.catalogue.take_names_with_new_boundaries()
     }
 
-    /// Make the deleted names of a topic again that a user has created without the deletion knowing of it.
-    pub fn revive(&mut self, now: Now, topic: &TopicName) {
-        self.revive_within(now, &Name::topic(topic.clone()));
-    }
-
-    /// The same for one channel, or for a topic with its channels.
-    pub fn revive_within(&mut self, now: Now, name: &Name) {
+    /// Make the deleted names again that a user has created without the deletion knowing of it: one channel, or a topic with its
+    /// channels.
+    pub fn revive(&mut self, now: Now, name: &Name) {
         self.catalogue.revive(now, name);
         self.follow_catalogue(now);
     }
@@ -147,7 +140,7 @@ impl Mesh {
         Deletion(self.catalogue.deleted_at(name))
     }
 
-    /// Whether a name exists, and begins at positions. One that an older release has made begins at its time.
+    /// Whether a name exists, and begins at positions. One that 0.1.0 or 0.2.0 has stored begins at its time.
     #[must_use]
     pub fn was_made_at_positions(&self, name: &Name) -> bool {
         self.catalogue.made_at(name).is_some_and(|made| made.is_positioned())

@@ -154,7 +154,7 @@ impl Software for Versions {
     }
 
     fn names_to_save(&mut self) -> Option<Vec<u8>> {
-        self.mesh.names_to_save()
+        self.mesh.take_unsaved(true).map(|unsaved| unsaved.bytes)
     }
 
     fn exchange_open(&mut self, now: Now, peer: &Peer) -> Bytes {

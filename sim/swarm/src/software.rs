@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use bruit_gossip::{ExchangeError, Input, NodeId, Now, Output, Peer, Setup, View};
 use bytes::Bytes;
 
-/// A node's part of the mesh, as its shell sees it. Each method is that of [`bruit_gossip::Mesh`] with the same name.
+/// A node's part of the mesh, as its shell sees it. Each method is that of [`bruit_gossip::Mesh`] with the same name, and
+/// `names_to_save` its `take_unsaved`.
 #[expect(missing_docs, reason = "each method is that of Mesh")]
 pub trait Software {
     fn new(setup: Setup, now: Now) -> Self;

@@ -5,7 +5,8 @@
 //!
 //! | change | is carried out by | and if it comes late |
 //! |---|---|---|
-//! | a creation or removal | the [`barrier`], or [`older`] beside earlier releases | [`follow`], with [`channel_ages`] |
+//! | a creation or removal | the [`barrier`] | [`follow`], with [`channel_ages`] |
+//! | one that has no positions | [`by_time`], also after [`deletion_news`] | the same |
 //! | a policy, a route or one of the [`defaults`] | [`policies`] | [`late_drops`], [`late_routes`] |
 //!
 //! [`local`] connects gossip's machine to the broker, and [`cancellations`] saves what was cancelled. A node that goes away
@@ -30,7 +31,6 @@ pub(crate) mod late_routes;
 mod late_work;
 pub(crate) mod local;
 pub(crate) mod log_ends;
-pub(crate) mod older;
 pub(crate) mod out_of_reach;
 pub(crate) mod parting;
 pub(crate) mod policies;

@@ -11,6 +11,7 @@ pub(crate) mod limits;
 mod members;
 mod names;
 mod notes;
+mod older;
 mod policies;
 mod questions;
 mod unused;

@@ -29,13 +29,15 @@ mod wiring;
 pub use self::{
     changes::{
         barrier::commands::{Creation, Removal, Removed},
+        defaults,
         late_routes::LateRoutes,
+        out_of_reach::Partition,
         pushes::pushed_channels,
     },
     core::{Namesake, report::MeshReport},
     handle::{MeshHandle, limits::MeshLimit},
     membership::{
-        address::{Choice, address_change, choose_address, first_address, serves_own_host_only},
+        address::{Choice, first_address, serves_own_host_only},
         ask,
         keys::{self, KeysError},
         obstacle::Obstacle,
@@ -47,11 +49,7 @@ pub use self::{
     },
     transport::{
         bulk::{BulkStream, RecvHalf, SendHalf},
-        fan_out, framed,
+        fan_out, framed, pacing, patience,
     },
-    wiring::{MeshReady, Opening, Started, error::MeshError, start, start_after, start_at},
-};
-pub use self::{
-    changes::{defaults, out_of_reach::Partition},
-    transport::{pacing, patience},
+    wiring::{MeshReady, Opening, Started, error::MeshError, start, start_at},
 };

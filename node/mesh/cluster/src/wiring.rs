@@ -71,30 +71,21 @@ pub struct Started {
     pub ended: [oneshot::Receiver<()>; 3],
 }
 
+/// [`start_at`] for a node without a past.
+///
+/// # Errors
+/// The same.
+pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, MeshError> {
+    start_at(opening, None, None, exit).await
+}
+
 /// Bind the sockets and start the tasks. On `exit`, the node leaves the mesh and the tasks end.
+///
+/// `choice` is the address that was applied to the settings, and `previous_generation` the one in which the node has last used its
+/// data directory.
 ///
 /// # Errors
 /// An address, a key or a file cannot be used.
-pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, MeshError> {
-    start_after(opening, None, exit).await
-}
-
-/// Like [`start`], for a node that knows the generation in which it has last used its data directory.
-///
-/// # Errors
-/// The same.
-pub async fn start_after(
-    opening: Opening<'_>,
-    previous_generation: Option<u64>,
-    exit: &Exiting,
-) -> Result<Started, MeshError> {
-    start_at(opening, None, previous_generation, exit).await
-}
-
-/// Like [`start_after`], with the `choice` that was applied to the settings.
-///
-/// # Errors
-/// The same.
 #[bruit_env::compiled_once]
 pub async fn start_at(
     opening: Opening<'_>,

@@ -1,5 +1,8 @@
 //! Carries out the commands that have only a time: each takes effect at the messages that were stamped then.
 //!
+//! Every deletion of an `#ephemeral` name comes here. So do the names and orders in catalogues that 0.1.0 and 0.2.0 have stored, which
+//! have no positions, and which an upgraded mesh still spreads.
+//!
 //! News that comes within a second is carried out as it stands. It is *late* if this node was stopped or cut off, or gossip has
 //! lost it: see [`lateness`](crate::membership::lateness). The node has accepted messages meanwhile:
 //!

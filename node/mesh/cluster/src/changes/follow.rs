@@ -49,7 +49,7 @@ pub(crate) fn follow(changes: &Arc<Changes>, endings: &mut Endings) {
     }
 
     for (topic, names) in &mut by_topic {
-        core.with_mesh(|mesh, now| names.iter().for_each(|name| mesh.revive_within(now, name)));
+        core.with_mesh(|mesh, now| names.iter().for_each(|name| mesh.revive(now, name)));
         let logs = core.broker.topics_named(topic.as_str());
         if names.contains(&Name::topic(topic.clone())) {
             names.extend(logs.iter().flat_map(|log| channel_names(log)));

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, io};
 
 use bruit_broker::{DropPolicy, MeshMs, WallMs, is_route, millis, plain_key};
-use bruit_gossip::{Capability, Mesh, Now, Policy, View};
+use bruit_gossip::{Mesh, Now, Policy, View};
 use parking_lot::Mutex;
 
 use super::{
@@ -42,14 +42,9 @@ impl NextView<'_> {
         // `None` if the stamp lies in the future, as all stamps do for a while after one fast clock.
         let by_stamp = self.mesh_ms.plus(CLOCKS_APART_MS).since(stamp);
 
-        let tells_no_ages = |id| self.new.storage(id).is_some() && self.new.lacks(id, Capability::Ages);
-        match by_stamp {
-            // Releases up to 0.4.0 never tell an age. By the last contact, each restart of an upgrade would put an hour in doubt.
-            Some(age_ms) if self.new.members().iter().any(|it| tells_no_ages(it.peer.id)) => age_ms,
-            // The change is older than the last contact if its author was no member then, so the stamp may raise the bound.
-            // It must not lower the bound, because the author's clock may have been fast.
-            _ => by_contact.max(by_stamp.unwrap_or(0)),
-        }
+        // The change is older than the last contact if its author was no member then, so the stamp may raise the bound.
+        // It must not lower the bound, because the author's clock may have been fast.
+        by_contact.max(by_stamp.unwrap_or(0))
     }
 }
 

@@ -48,7 +48,7 @@ impl Dropped {
             ),
             SealError::SameNode => tracing::error!(
                 "{from} runs under this node's id: its data directory is a copy of this one's. It refuses to \
-                 start, or one of the two takes another id. If it runs 0.4.0 or older, stop it"
+                 start, or one of the two takes another id"
             ),
             other => tracing::warn!("a packet from {from} was dropped ({count} so far): {}", other.as_str()),
         }

@@ -15,7 +15,6 @@ const UNREPORTED_MAX: usize = 64;
 
 /// Another process with the id that this node has, or had.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Namesake {
     pub node: NodeId,
     pub host: String,

@@ -1,24 +1,14 @@
-//! Creations and removals beside [releases before 0.3.0](crate::changes::older).
+//! Creations and removals that take no barrier, and so [go by their time](crate::changes::by_time).
 
 use bruit_gossip::{Input, Member, MemberState, Name, Removal};
 
 use super::MeshHandle;
-use crate::changes::{by_time, deletion_news, older};
+use crate::changes::by_time;
 
 impl MeshHandle {
-    /// Whether a member, live or away, is known to run a release without positions.
-    pub fn has_older_members(&self) -> bool {
-        older::has_members(&self.core)
-    }
-
     /// Delete a topic with its channels, or a channel, in the whole mesh. Wait for the deletion to reach the disk.
     pub async fn delete(&self, name: Name) {
         self.change(Input::Delete(name)).await;
-    }
-
-    /// Wait until all nodes that can be reached have carried out the deletion of a name, even those that do not hold it.
-    pub async fn spread_deletion(&self, name: &Name) {
-        deletion_news::tell(&self.membership, name).await;
     }
 
     /// Make a name known in the mesh, even if no node holds it.
@@ -29,7 +19,7 @@ impl MeshHandle {
 
     /// Record that a user has asked for a name that may exist already. A node that is out of touch may have missed its
     /// deletion, and the later request has to win.
-    pub async fn confirm(&self, name: Name) {
+    async fn confirm(&self, name: Name) {
         let is_away = |it: &Member| it.state != MemberState::Alive && it.peer.id != self.core.id();
         let may_have_missed =
             !self.has_settled() || self.is_catching_up() || self.view().members().iter().any(is_away);

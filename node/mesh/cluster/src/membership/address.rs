@@ -3,7 +3,6 @@
 mod change;
 mod choice;
 mod first;
-mod released;
 
 use std::net::IpAddr;
 
@@ -14,11 +13,7 @@ pub(crate) use self::{
     change::better_address,
     choice::{Requested, source},
 };
-pub use self::{
-    choice::Choice,
-    first::first_address,
-    released::{address_change, choose_address},
-};
+pub use self::{choice::Choice, first::first_address};
 
 /// The names or addresses to tell clients, for a node that is at `mesh` for its peers and listens for clients at `tcp`.
 pub(crate) fn for_clients(config: &Config, mesh: IpAddr, tcp: IpAddr) -> Vec<String> {

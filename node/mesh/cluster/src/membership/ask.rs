@@ -1,7 +1,7 @@
 //! The one way to ask other nodes: say [`Who`] should answer a [`Request`], and get their typed [`Answers`] plus the nodes that
 //! are missing.
 //!
-//! A question travels as an HTTP request line over QUIC, which every version with this mechanism understands. Plain HTTP would
+//! A question travels as an HTTP request line over QUIC. Plain HTTP would
 //! not do: the other node may require TLS or a token, or listen on an address that this one cannot reach.
 
 use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::Membership;
 use crate::{core::Core, transport::quic::PeerStream};
 
-/// Longest question, in bytes. Releases before 0.2.0 take 64 KiB, which is enough for a tail cursor for 1,000 nodes, and no body.
+/// Longest question, in bytes.
 pub const QUESTION_MAX: usize = 16 * 1024 * 1024;
 /// Longest answer, in bytes.
 pub const ANSWER_MAX: usize = 16 * 1024 * 1024;
@@ -131,12 +131,6 @@ impl fmt::Display for NodeName {
 }
 
 impl Missing {
-    /// Whether it runs a release that does not know the question.
-    #[deprecated = "ask `View::lacks` for a capability"]
-    pub fn lacks_page(&self) -> bool {
-        self.why == NO_PAGE
-    }
-
     /// A member that is down or has left.
     pub fn away(member: &Member, now_ms: u64) -> Self {
         let state = if member.state == MemberState::Left { "away" } else { "down" };
@@ -262,12 +256,7 @@ fn decode<T>((status, body): Answer, read: ReadResponse<T>) -> Result<Option<T>,
     }
 }
 
-pub(crate) async fn ask_one(
-    core: &Core,
-    peer: &Peer,
-    question: &[u8],
-    progress: impl Fn(),
-) -> io::Result<Answer> {
+async fn ask_one(core: &Core, peer: &Peer, question: &[u8], progress: impl Fn()) -> io::Result<Answer> {
     let pool = core.pool.as_ref().ok_or_else(|| io::Error::other("this node is in no mesh"))?;
     // A question that goes with the hello saves a round trip, but may arrive twice.
     let only_reads = question.starts_with(b"GET ");

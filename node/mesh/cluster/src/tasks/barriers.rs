@@ -37,7 +37,7 @@ pub(crate) async fn serve(unused: &Arc<Unused>, sender: NodeId, mut stream: Peer
             if is_accepted {
                 let followed_ms = core.broker.clock().node_ms();
                 stream.send(&Reply::Followed(Followed::default()).encode()).await?;
-                ages::hear(&unused.changes, sender, &mut stream, &news, followed_ms).await;
+                ages::hear(&unused.changes, &mut stream, followed_ms).await;
                 return Ok(());
             }
             Reply::Refused

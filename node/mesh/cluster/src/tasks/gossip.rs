@@ -177,7 +177,7 @@ fn tell(core: &Core, event: Event) {
         }
         Event::SameNode { address } => tracing::error!(
             "{address} runs under this node's id: its data directory is a copy of this one's. One of the two takes \
-             another id, unless that one runs 0.4.0 or older: then stop it"
+             another id"
         ),
         Event::Refused { sender, why } => {
             tracing::warn!("rejected invalid gossip from {}: {why}", core.hosts.label(sender))

@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use bruit_broker::{PolicyTrust, millis};
 use bruit_env::exit::Exiting;
-use bruit_gossip::{Capability, MemberState, MeshTime, NodeId, Peer, REMEMBERED, View};
+use bruit_gossip::{MemberState, MeshTime, NodeId, Peer, REMEMBERED, View};
 use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -54,8 +54,7 @@ const ANSWER_MAX: usize = 1024;
 /// What a peer has answered.
 struct Answer {
     peer: Peer,
-    /// `None` if its release does not tell the time.
-    reading: Option<Reading>,
+    reading: Reading,
     is_sure: bool,
     outlived: Vec<NodeId>,
 }
@@ -215,7 +214,7 @@ impl Inquiry {
             let view = self.core.view();
             self.readings.retain(|it| view.member(it.node).is_some() && !self.core.was_written_off(it.node));
         } else {
-            self.readings = answers.iter().filter_map(|answer| answer.reading).chain(spared).collect();
+            self.readings = answers.iter().map(|answer| answer.reading).chain(spared).collect();
         }
 
         self.witnesses = clocks::witnesses(&self.readings, &self.witnesses, self.core.now());
@@ -327,8 +326,7 @@ impl Inquiry {
         let first = ASKED - usize::from(spared.is_some());
         let mut answers = ask_all(core, peers.iter().take(first)).await;
 
-        let agree =
-            answers.iter().filter_map(|answer| answer.reading).all(|reading| reading.agrees(core.now()));
+        let agree = answers.iter().all(|answer| answer.reading.agrees(core.now()));
         let is_anybody_sure = self.unsure_for().is_none() || answers.iter().any(|answer| answer.is_sure);
         if answers.len() < first || !agree || !is_anybody_sure {
             answers.extend(ask_all(core, peers.iter().skip(first)).await);
@@ -417,27 +415,12 @@ async fn ask_all(core: &Arc<Core>, peers: impl Iterator<Item = &Peer>) -> Vec<An
 
 async fn ask_one(core: &Core, peer: Peer) -> io::Result<Answer> {
     let asked = core.now();
-    let (wall_ms, is_sure, outlived) = if core.view().lacks(peer.id, Capability::Clock) {
-        (time_of_older(core, &peer).await?, false, Vec::new())
-    } else {
-        let answer = core.pool()?.open(&peer, Purpose::Clock).await?.recv(ANSWER_MAX).await?;
-        let Some((time, [is_sure, outlived @ ..])) = answer.split_first_chunk() else {
-            return Err(io::ErrorKind::InvalidData.into());
-        };
-        (Some(u64::from_le_bytes(*time)), *is_sure == 1, Outlived::decode(outlived))
+    let answer = core.pool()?.open(&peer, Purpose::Clock).await?.recv(ANSWER_MAX).await?;
+    let Some((time, [is_sure, outlived @ ..])) = answer.split_first_chunk() else {
+        return Err(io::ErrorKind::InvalidData.into());
     };
-    let reading = wall_ms.map(|wall_ms| Reading { node: peer.id, wall_ms, asked, answered: core.now() });
-    Ok(Answer { peer, reading, is_sure, outlived })
-}
-
-/// Earlier releases tell the time with their backlog, except for the first, which takes no questions.
-async fn time_of_older(core: &Core, peer: &Peer) -> io::Result<Option<u64>> {
-    match ask::ask_one(core, peer, b"GET /mesh/queues?nodes=here&waiting=1", || {}).await {
-        Ok((200, body)) => Ok(serde_json::from_slice::<serde_json::Value>(&body)?["now_ms"].as_u64()),
-        Ok((status, _)) => Err(io::Error::other(format!("responded with {status}"))),
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(None),
-        Err(error) => Err(error),
-    }
+    let reading = Reading { node: peer.id, wall_ms: u64::from_le_bytes(*time), asked, answered: core.now() };
+    Ok(Answer { peer, reading, is_sure: *is_sure == 1, outlived: Outlived::decode(outlived) })
 }
 
 /// Tell a peer the time.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
-use bruit_gossip::{Capability, Member, MemberState, Name, NodeId};
+use bruit_gossip::{Member, MemberState, Name, NodeId};
 use bruit_wire::peer::Purpose;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -55,12 +55,8 @@ pub(crate) async fn collect_uses(unused: &Arc<Unused>) -> Result<(), Hindrance> 
 pub(crate) async fn inherit(unused: &Arc<Unused>, turn: usize) {
     let core = &unused.core;
     let (view, asked) = (core.view(), Instant::now());
-    let can_tell = |it: &&Member| {
-        it.state == MemberState::Alive
-            && it.peer.id != core.id()
-            && view.can(it.peer.id, Capability::UnusedChannels)
-    };
-    let mut peers = Vec::from_iter(view.members().iter().filter(can_tell));
+    let is_peer = |it: &&Member| it.state == MemberState::Alive && it.peer.id != core.id();
+    let mut peers = Vec::from_iter(view.members().iter().filter(is_peer));
     peers.sort_by_key(|it| it.peer.id < core.id());
     let Some(witnesses) = peers.chunks(WITNESSES).nth(turn % peers.len().div_ceil(WITNESSES).max(1)) else {
         return;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_gossip::{Capability, Name, NodeId};
+use bruit_gossip::{Name, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -141,10 +141,7 @@ async fn delete(unused: &Arc<Unused>, hooks: &dyn Hooks) {
 fn deleter(core: &Core) -> Option<NodeId> {
     let view = core.view();
     let nodes = view.members().iter().map(|it| it.peer.id);
-    view.chosen_for(
-        AUTHOR,
-        nodes.filter(|id| view.serves_itself(*id) && view.can(*id, Capability::UnusedChannels)),
-    )
+    view.chosen_for(AUTHOR, nodes.filter(|id| view.serves_itself(*id)))
 }
 
 async fn delete_due(

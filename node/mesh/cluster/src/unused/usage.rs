@@ -7,7 +7,7 @@ use std::{
 };
 
 use bruit_broker::{Refused, Topic, dead_letter_channel, is_dead_letter_channel};
-use bruit_gossip::{Capability, Member, Name, View};
+use bruit_gossip::{Member, Name, View};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
@@ -24,10 +24,6 @@ use crate::{
 /// Why a node deletes nothing.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Hindrance {
-    #[error(
-        "{0} runs a release that cannot tell which channels it uses. Upgrade it, or have it forgotten if it is gone"
-    )]
-    OlderMember(NodeName),
     #[error(
         "this node reaches only {live} of the {all} nodes that keep copies. If nodes are gone for good, run `bruit members \
          --forget NODE`"
@@ -65,9 +61,6 @@ pub(crate) fn look(unused: &Unused) -> Result<(), Hindrance> {
 fn check_sight(unused: &Unused, view: &View) -> Result<(), Hindrance> {
     let membership = &unused.membership;
     let voters = voters(unused, view);
-    if let Some(older) = view.members().iter().find(|it| view.lacks(it.peer.id, Capability::UnusedChannels)) {
-        return Err(Hindrance::OlderMember(NodeName::of(older)));
-    }
     let live = voters.live.len();
     if !voters.is_majority(live) {
         return Err(Hindrance::NoMajority { live, all: live + voters.missing.len() });

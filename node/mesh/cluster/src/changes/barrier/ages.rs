@@ -14,7 +14,7 @@
 //! A member that has missed the barrier gets a [reminder](super::reminders).
 
 use bruit_broker::{DropPolicy, MeshMs, NodeMs, is_route, plain_key};
-use bruit_gossip::{Capability, Excerpt, NodeId, PolicyHistory};
+use bruit_gossip::{NodeId, PolicyHistory};
 
 use crate::{
     changes::{
@@ -65,32 +65,15 @@ pub(super) async fn tell(
 ) {
     let ages = changes.untold.lock().tell(member, subject, in_time, changes.core.now().elapsed);
     if !ages.is_empty() {
-        // Older releases do not listen. A node that gets no age goes by its last contact.
+        // A node that gets no age goes by its last contact.
         drop(stream.send(&encode(&ages)).await);
     }
 }
 
-/// Take that answer. This node has followed the `news` at `followed_ms`, and has said so since.
-pub(crate) async fn hear(
-    changes: &Changes,
-    sender: NodeId,
-    stream: &mut PeerStream,
-    news: &Excerpt,
-    followed_ms: NodeMs,
-) {
+/// Take that answer. This node has followed the news at `followed_ms`, and has said so since.
+pub(crate) async fn hear(changes: &Changes, stream: &mut PeerStream, followed_ms: NodeMs) {
     let core = &changes.core;
-    let ages: Vec<Age> = match receive(stream).await {
-        Ok(ages) => ages,
-        // An older release has probably waited for this node.
-        Err(_)
-            if core.view().lacks(sender, Capability::Ages) && !changes.membership.may_news_be_held_up() =>
-        {
-            news.policies()
-                .map(|it| Age { name: (it.pattern, it.key), changes: vec![MeshMs(it.set_ms)], age_ms: None })
-                .collect()
-        }
-        Err(_) => return,
-    };
+    let Ok(ages) = receive::<Vec<Age>>(stream).await else { return };
     let moment = |age_ms| core.broker.moment_before(ToldAge { age_ms, since_ms: followed_ms }.now_ms(core));
     let dates =
         ages.into_iter().map(|it| (it.name, Dates { changes: it.changes, made: it.age_ms.map(moment) }));

@@ -21,7 +21,6 @@ use crate::{
         barrier_messages::{Decision, Request},
         cancellations::Cancelled,
         follow::strangers::ANY_OTHER,
-        older,
     },
     core::Core,
     membership::{
@@ -34,7 +33,7 @@ use crate::{
 const STARTING: Duration = Duration::from_secs(3);
 const JOINED_BY: Duration = Duration::from_millis(750);
 const STEP: Duration = Duration::from_millis(10);
-/// What the answer to a removal says of a node that may still be accepting messages. The commands of 0.4.0 look for these words.
+/// What the answer to a removal says of a node that may still be accepting messages.
 const KEEPS: &str = "keeps what has no copy in reach";
 /// Why a node that still seeks its mesh has told nobody.
 const NOT_REACHED: &str = "not reached since the start";
@@ -68,8 +67,7 @@ pub struct Removal {
 }
 
 impl Missing {
-    /// Whether the node may keep messages that a removal was meant to take. This is for the answers of 0.4.0 and earlier, which
-    /// say that only in words. Later ones have `messages_may_stay`.
+    /// Whether the node may keep messages that a removal was meant to take.
     pub fn may_keep_messages(&self) -> bool {
         self.why.ends_with(KEEPS)
     }
@@ -232,8 +230,8 @@ async fn create_in_turn(
     if verb == Verb::Create {
         command.own.begin();
     }
-    if !command.has_entries || older::has_members(core) {
-        // For nodes that are just joining, and older ones.
+    if !command.has_entries {
+        // For nodes that are just joining.
         core.with_mesh(|mesh, now| mesh.broadcast(now, &name));
     }
     Ok(command.close(id, !is_held).await?.missing.into_iter().chain(unreached).collect())

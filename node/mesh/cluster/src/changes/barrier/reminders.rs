@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_gossip::Capability;
 use tokio::time::sleep;
 
 use super::round::Round;
@@ -27,8 +26,7 @@ fn remind(changes: &Arc<Changes>) {
     let now = core.now().elapsed;
     let others = || view.members().iter().filter(|it| it.peer.id != core.id());
 
-    // An older release would take the reminder for a command that is still waiting.
-    for member in others().filter(|it| it.is_live() && view.can(it.peer.id, Capability::Ages)) {
+    for member in others().filter(|it| it.is_live()) {
         let id = member.peer.id;
         let missed = changes.untold.lock().missed_by(id, now);
         if let Some(subject) = missed {

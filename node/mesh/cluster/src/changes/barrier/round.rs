@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_gossip::{Capability, Excerpt, Member, MemberState, NodeId};
+use bruit_gossip::{Excerpt, Member, MemberState, NodeId};
 use bruit_wire::peer::Purpose;
 use bytes::Bytes;
 use tokio::{
@@ -122,9 +122,8 @@ impl Round {
 
     /// Have the live nodes write their catalogues to disk, and wait for that as for any change.
     pub(super) async fn save_everywhere(changes: &Arc<Changes>) {
-        let view = changes.core.view();
         let mut round = Self::new(changes, &Request::Save, Instant::now(), Subject::default());
-        round.invite(|member| member.is_live() && view.can(member.peer.id, Capability::Saving));
+        round.invite(Member::is_live);
         round.wait().await;
     }
 
@@ -159,8 +158,7 @@ impl Round {
         let view = core.view();
         for member in view.members().iter().filter(|it| it.peer.id != core.id() && wanted(it)) {
             let id = member.peer.id;
-            let is_older = member.about.is_some() && !view.can(id, Capability::Positions);
-            if is_older || self.participants.contains_key(&id) {
+            if self.participants.contains_key(&id) {
                 continue;
             }
             let (decision, decided) = self.has_decision.then(oneshot::channel).unzip();
@@ -326,8 +324,7 @@ impl Conversation {
         });
     }
 
-    /// A peer that is days ahead takes a change for outdated if it has made one itself, and older releases confirm what they
-    /// have refused.
+    /// A peer that is days ahead takes a change for outdated if it has made one itself.
     fn unless_days_apart(&self, followed: Followed) -> Progress {
         match self.changes.membership.far_clocks.lock().get(&self.member.peer.id) {
             Some(how_far) => Progress::Failed(format!("may not follow: its clock is {how_far} this node's")),
