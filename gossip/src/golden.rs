@@ -240,7 +240,7 @@ fn having_heard(recorded: &str) -> Mesh {
         let (port, rest) = line.split_once(' ').unwrap();
         let from = SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()));
         let mut packet = bytes(rest.split_once(' ').unwrap().1);
-        let opened = sealer.open(from, &mut packet).unwrap();
+        let opened = sealer.open(&mut packet).unwrap();
         mesh.handle(NOW, Input::Datagram { from, sender: opened.sender, bytes: opened.bytes });
     }
     mesh
@@ -280,7 +280,7 @@ fn the_news_of_the_third_release_is_understood_and_written_unchanged() {
     for line in SEALED[2].lines() {
         let mut packet = bytes(line.rsplit_once(' ').unwrap().1);
         let from = SocketAddr::from(([127, 0, 0, 1], line.split_once(' ').unwrap().0.parse().unwrap()));
-        let datagram = Datagram::parse(sealer.open(from, &mut packet).unwrap().bytes).unwrap();
+        let datagram = Datagram::parse(sealer.open(&mut packet).unwrap().bytes).unwrap();
         assert_ne!(datagram, Datagram::Later);
         let (Datagram::Swim { items, .. } | Datagram::News(items)) = datagram else { continue };
         for written in items {

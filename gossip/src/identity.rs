@@ -82,7 +82,7 @@ pub struct Identity {
     /// The node's name, drawn at its first start.
     pub id: NodeId,
     /// Rises with each start, the first time being 1. Of two statements by a node, the one from the higher generation is
-    /// newer. The first release counted starts, and the second one took the time in milliseconds.
+    /// newer. Some builds of 0.1.0 have stored the time in milliseconds, and such a *long* one goes on that way.
     pub generation: u64,
 }
 
@@ -114,8 +114,8 @@ impl Identity {
     /// The name of the file in the data directory.
     pub const FILE: &str = "node";
 
-    /// The last generation that the first release can read in a seal.
-    pub const SHORT_LAST: u64 = (1 << 28) - 1;
+    /// The last generation that counts in ticks. Later ones count in milliseconds.
+    pub(crate) const SHORT_LAST: u64 = (1 << 28) - 1;
 
     /// So many starts in a row have generations that differ modulo this number.
     pub const TURNS: u64 = 4;
@@ -225,8 +225,8 @@ mod tests {
             first.restarted(u64::MAX).restarted(u64::MAX).generation < Identity::SHORT_LAST,
             "the clock is wrong"
         );
-        let of_the_second_release = Identity { generation: 1_798_000_000_000, ..first };
-        assert_eq!(of_the_second_release.restarted(1_798_000_000_400).generation, 1_798_000_000_397);
+        let long = Identity { generation: 1_798_000_000_000, ..first };
+        assert_eq!(long.restarted(1_798_000_000_400).generation, 1_798_000_000_397);
         let last = Identity { generation: u64::MAX, ..first };
         assert_eq!(last.restarted(0), last);
         for identity in [first, last, Identity::first(u64::MAX)] {

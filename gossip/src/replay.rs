@@ -9,8 +9,8 @@
 //!   of numbers. The new session is taken beside the older one, whose window stays. So nothing of either is taken
 //!   twice, and the mesh can report that a node id is used twice. After [`SESSIONS_MAX`] sessions of one life no
 //!   further one is taken until the sender restarts.
-//! - Short and long generations are counted apart ([`Identity::SHORT_LAST`]). A node that goes back to the first release
-//!   begins a short one, although its last one was long.
+//! - Short and long generations are counted apart ([`Identity::SHORT_LAST`]). A node with a long one may seal a datagram a
+//!   second time, under the last short one, until it has heard from the receiver.
 //!
 //! The table is bounded. Above [`SENDERS_MAX`] senders, the one heard least recently is pushed out. Its life,
 //! session and highest number are kept, which is enough to refuse replays and to continue when it is heard again.
@@ -28,10 +28,10 @@ use crate::{Identity, NodeId};
 /// How far behind the highest number a datagram may be.
 pub(crate) const WINDOW: u64 = 1024;
 /// Most senders whose windows are kept.
-pub(crate) const SENDERS_MAX: usize = 4_096;
+const SENDERS_MAX: usize = 4_096;
 /// Most senders of which only the last place is kept.
 pub(crate) const FORGOTTEN_MAX: usize = 65_536;
-/// Most sessions of one life. Each start of a node of the first release is one if its generation is too long to be written.
+/// Most sessions of one life. Under the last short generation, each start of a node is one.
 const SESSIONS_MAX: usize = 16;
 /// One word more than the window fills, since the window need not end at the end of a word.
 const WORDS: usize = WINDOW as usize / 64 + 1;
@@ -48,8 +48,8 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    /// Whether the first release cannot read the generation.
-    pub(crate) const fn is_long(self) -> bool {
+    /// Whether the generation counts in milliseconds.
+    const fn is_long(self) -> bool {
         self.generation > Identity::SHORT_LAST
     }
 }

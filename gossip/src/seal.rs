@@ -16,14 +16,8 @@
 //!
 //! A datagram that passes was sealed under the sender's name by a holder of the secret, and is taken once, by the
 //! rules of the module `replay`. A seal does not say which node a datagram is for.
-//!
-//! **Older releases.** The first one drops generations above [`Identity::SHORT_LAST`] as malformed. The second one made
-//! them of the time in milliseconds, which is longer, and drops a shorter one of a node of which it has heard a longer
-//! one. So a node that has run the second release seals twice for peers that may be of either: once with its generation,
-//! and once with the last short one, in a session of its own. Peers that read long generations get one datagram: a long
-//! generation of their own shows it, or a counter from [`COUNTER_FIRST`] on, where older releases never get.
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 use ring::{
     aead::{Aad, CHACHA20_POLY1305, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, UnboundKey},
@@ -31,10 +25,10 @@ use ring::{
 };
 
 use crate::{
-    DATAGRAM_MAX, Identity, Keyring, NodeId, Secret,
+    DATAGRAM_MAX, Keyring, NodeId, Secret,
     codec::put_varint,
     keyring::name_length,
-    replay::{Position, SENDERS_MAX, Taken},
+    replay::{Position, Taken},
 };
 
 /// Most bytes that a seal adds to a datagram.
@@ -49,7 +43,7 @@ const HEADER_MAX: usize = 1 + KEY_ID_LEN + 8 + 7 + 4 + 6;
 const KEY_ID_LEN: usize = 2;
 /// The last generation, of 49 bits.
 const GENERATION_LAST: u64 = (1 << 49) - 1;
-/// The first counter of a session. Older releases began with 0.
+/// The first counter of a session. A peer that sees a lower one may answer with two seals of each datagram.
 const COUNTER_FIRST: u64 = 1 << 41;
 /// The last counter, of 42 bits. A node that sends 10,000 datagrams a second gets there after 6 years, and
 /// continues under the next salt.
@@ -61,10 +55,6 @@ pub struct Sealer {
     cluster_name: Arc<str>,
     me: NodeId,
     session: Session,
-    /// Seals what the first release is to read, if this node's generation is too long for it.
-    short: Option<Session>,
-    /// The addresses of nodes that read long generations.
-    modern: BTreeSet<SocketAddr>,
     used: Key,
     /// The keys of all secrets that open, the used one included.
     keys: Vec<Key>,
@@ -143,10 +133,8 @@ impl Sealer {
         let cluster_name = cluster_name.into();
         let used = Key::new(&cluster_name, keyring.used());
         let session = Session::new(&used, me, generation.min(GENERATION_LAST), salt);
-        let short = session.too_long_for_the_first(&used, me);
         let keys = keys(&cluster_name, keyring);
-        let (modern, taken) = (BTreeSet::new(), Taken::new());
-        Self { cluster_name, me, session, short, modern, used, keys, taken }
+        Self { cluster_name, me, session, used, keys, taken: Taken::new() }
     }
 
     /// From now on, seal with the used secret of `keyring` and open what any of its secrets has sealed. The
@@ -154,9 +142,7 @@ impl Sealer {
     pub fn set_keyring(&mut self, keyring: &Keyring) {
         self.keys = keys(&self.cluster_name, keyring);
         self.used = Key::new(&self.cluster_name, keyring.used());
-        for session in [Some(&mut self.session), self.short.as_mut()].into_iter().flatten() {
-            session.key = self.used.session(self.me, session.next);
-        }
+        self.session.key = self.used.session(self.me, self.session.next);
     }
 
     /// Seal `datagram`, of at most [`DATAGRAM_MAX`] bytes, and replace the content of `out` with the result.
@@ -164,21 +150,12 @@ impl Sealer {
         self.session.seal(&self.used, self.me, datagram, out);
     }
 
-    /// Seal `datagram` once more, to be sent after the other, if the node at `to` may be of the first release and could
-    /// not read that.
-    pub fn seal_for_first_release(&mut self, to: SocketAddr, datagram: &[u8]) -> Option<Vec<u8>> {
-        let session = self.short.as_mut().filter(|_| !self.modern.contains(&to))?;
-        let mut out = Vec::with_capacity(datagram.len() + SEAL_OVERHEAD);
-        session.seal(&self.used, self.me, datagram, &mut out);
-        Some(out)
-    }
-
-    /// Open `packet` in place, which came from the address `from`.
+    /// Open `packet` in place.
     ///
     /// # Errors
     /// The reason to drop it. Only [`SealError::Replayed`], [`SealError::Reflected`] and [`SealError::SameNode`]
     /// come from a good seal; anyone can cause the others.
-    pub fn open<'b>(&mut self, from: SocketAddr, packet: &'b mut [u8]) -> Result<Opened<'b>, SealError> {
+    pub fn open<'b>(&mut self, packet: &'b mut [u8]) -> Result<Opened<'b>, SealError> {
         if packet.len() > SEALED_MAX {
             return Err(SealError::Oversized);
         }
@@ -189,7 +166,6 @@ impl Sealer {
             return Err(self.own(header.place));
         }
         if self.taken.take(header.sender, header.place) {
-            self.note_release(from, header.place);
             Ok(Opened { sender: header.sender, bytes })
         } else {
             Err(SealError::Replayed)
@@ -215,22 +191,6 @@ impl Sealer {
         let (next, generation) = (self.session.next, generation.min(GENERATION_LAST));
         if generation > next.generation {
             self.session = Session::new(&self.used, self.me, generation, next.salt);
-            // An existing short session goes on: its counters must not be used again.
-            if self.short.is_none() {
-                self.short = self.session.too_long_for_the_first(&self.used, self.me);
-            }
-        }
-    }
-
-    /// Note whether the node at `from` reads long generations. It may have been replaced by another release.
-    fn note_release(&mut self, from: SocketAddr, place: Position) {
-        if self.short.is_none() {
-            return;
-        }
-        if !place.is_long() && place.counter < COUNTER_FIRST {
-            self.modern.remove(&from);
-        } else if self.modern.len() < SENDERS_MAX {
-            self.modern.insert(from);
         }
     }
 
@@ -274,18 +234,6 @@ impl Session {
         Self { salt, next, key: used.session(me, next) }
     }
 
-    /// Return a session beside this one that the first release reads, unless it reads this one.
-    fn too_long_for_the_first(&self, used: &Key, me: NodeId) -> Option<Self> {
-        // The first release itself uses this generation where its own would be too long. So all starts have it in common: the
-        // salt tells them apart, and copies of a data directory that start in the same moment have other counters.
-        let mut session = self
-            .next
-            .is_long()
-            .then(|| Self::new(used, me, Identity::SHORT_LAST, self.next.generation as u32))?;
-        session.next.counter += u64::from(self.salt) << 8;
-        Some(session)
-    }
-
     #[expect(clippy::expect_used, reason = "the cipher only refuses more than 256 GiB")]
     fn seal(&mut self, used: &Key, me: NodeId, datagram: &[u8], out: &mut Vec<u8>) {
         out.clear();
@@ -327,7 +275,7 @@ impl Key {
         let length = name_length(&self.cluster_name);
         let sender = sender.bits().to_be_bytes();
         let (generation, salt) = (place.generation.to_be_bytes(), place.salt.to_be_bytes());
-        // The first release has 4 bytes for them.
+        // A generation that fits 4 bytes enters the key as those.
         let generation = generation.strip_prefix(&[0; 4]).unwrap_or(&generation);
         let purpose: [&[u8]; 6] =
             [&length, self.cluster_name.as_bytes(), b"datagrams: session", &sender, generation, &salt];

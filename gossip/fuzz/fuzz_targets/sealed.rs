@@ -8,11 +8,10 @@ fuzz_target!(|input: (u64, u64, u32, &[u8], &[u8])| {
     let (sender, generation, salt, datagram, noise) = input;
     let keyring = Keyring::new(Secret::new([7; 32]));
     let mut receiver = Sealer::new("fuzz", &keyring, NodeId::new(1), 1, 1);
-    let from = ([127, 0, 0, 1], 4160).into();
 
     // Bytes that nobody sealed.
     let mut packet = noise.to_vec();
-    assert!(receiver.open(from, &mut packet).is_err());
+    assert!(receiver.open(&mut packet).is_err());
 
     // A good packet, and what an attacker makes of it.
     let mut peer = Sealer::new("fuzz", &keyring, NodeId::new(sender), generation, salt);
@@ -26,12 +25,12 @@ fuzz_target!(|input: (u64, u64, u32, &[u8], &[u8])| {
         damaged[at % len] ^= byte;
     }
     let is_damaged = damaged != sealed;
-    let good = receiver.open(from, &mut sealed.clone()).map(|opened| (opened.sender, opened.bytes.to_vec()));
+    let good = receiver.open(&mut sealed.clone()).map(|opened| (opened.sender, opened.bytes.to_vec()));
     if sender != 1 {
         assert_eq!(good, Ok((NodeId::new(sender), datagram.to_vec())));
     } else {
         assert!(good.is_err());
     }
-    assert!(receiver.open(from, &mut sealed.clone()).is_err(), "taken twice");
-    assert!(!is_damaged || receiver.open(from, &mut damaged).is_err(), "forged");
+    assert!(receiver.open(&mut sealed.clone()).is_err(), "taken twice");
+    assert!(!is_damaged || receiver.open(&mut damaged).is_err(), "forged");
 });

@@ -1,4 +1,6 @@
-//! Sealing and opening, also between releases.
+//! Sealing and opening.
+
+use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
@@ -24,9 +26,8 @@ fn seal(sealer: &mut Sealer, datagram: &[u8]) -> Vec<u8> {
 
 /// Open a copy of the packet.
 fn open(sealer: &mut Sealer, packet: &[u8]) -> Result<(NodeId, Vec<u8>), SealError> {
-    let from = ([10, 0, 0, 1], 4160).into();
     let mut packet = packet.to_vec();
-    sealer.open(from, &mut packet).map(|opened| (opened.sender, opened.bytes.to_vec()))
+    sealer.open(&mut packet).map(|opened| (opened.sender, opened.bytes.to_vec()))
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -203,46 +204,8 @@ fn a_node_is_heard_however_often_it_starts() {
     }
 }
 
-/// What a node of an older release sees of a packet: its sender's generation and salt, or nothing if it is malformed there.
-fn seen(packet: &[u8], generation_last: u64) -> Option<Position> {
-    let (header, _) = Header::parse(packet).ok()?;
-    Some(header.place).filter(|place| place.generation <= generation_last)
-}
-
 #[test]
-fn both_older_releases_hear_a_node_that_has_run_the_second() {
-    let to = ([10, 0, 0, 2], 4160).into();
-    let identity = Identity { id: A, generation: 1_798_000_000_000 };
-    let mut a = Sealer::new("bruit", &keyring(1), A, identity.restarted(1_798_000_100_000).generation, 7);
-    let (long, short) = (seal(&mut a, b"x"), a.seal_for_first_release(to, b"x").unwrap());
-    assert_eq!(seen(&long, Identity::SHORT_LAST), None, "the first release reads 28 bits");
-    assert_eq!(seen(&short, Identity::SHORT_LAST).unwrap().generation, Identity::SHORT_LAST);
-    assert!(
-        seen(&long, GENERATION_LAST).unwrap().generation > identity.generation,
-        "the second one knows the older life"
-    );
-    // A node that shows that it reads long generations gets one datagram, until it goes back to the first release.
-    let mut old = Sealer::new("bruit", &keyring(1), B, 301, 2);
-    old.session.next.counter = 0;
-    let mut second = Sealer::new("bruit", &keyring(1), B, 1_798_000_000_000, 3);
-    second.session.next.counter = 0;
-    for (peer, is_modern) in [(&mut sealer(B), true), (&mut old, false), (&mut second, true)] {
-        assert!(a.open(to, &mut seal(peer, b"y")).is_ok());
-        assert_eq!(a.seal_for_first_release(to, b"x").is_none(), is_modern);
-    }
-    assert!(a.seal_for_first_release(([10, 0, 0, 3], 4160).into(), b"x").is_some(), "another node");
-}
-
-#[test]
-fn a_node_that_has_not_run_the_second_release_seals_once_for_all() {
-    let identity = Identity { id: A, generation: 5 }.restarted(1_798_000_000_000);
-    let mut a = Sealer::new("bruit", &keyring(1), A, identity.generation, 7);
-    assert!(a.seal_for_first_release(([10, 0, 0, 2], 4160).into(), b"x").is_none());
-    assert!(seen(&seal(&mut a, b"x"), Identity::SHORT_LAST).unwrap().generation > 5);
-}
-
-#[test]
-fn a_node_is_heard_whichever_release_it_runs_next() {
+fn a_second_seal_under_the_last_short_generation_leaves_the_long_one_in_use() {
     let mut b = sealer(B);
     let generations = [3, 1_798_000_000_000, Identity::SHORT_LAST, Identity::SHORT_LAST, 1_798_000_000_005];
     for (salt, generation) in (0..).zip(generations) {
@@ -253,23 +216,17 @@ fn a_node_is_heard_whichever_release_it_runs_next() {
 
 #[test]
 fn no_number_is_used_twice_under_one_key() {
-    let to = ([10, 0, 0, 2], 4160).into();
     let mut used = BTreeSet::new();
+    let mut seal_anew = |sealer: &mut Sealer| {
+        let place = Header::parse(&seal(sealer, b"x")).unwrap().0.place;
+        assert!(used.insert((place.generation, place.salt, place.counter)), "{place:?}");
+    };
     // Salts are random, so they may be the same by chance.
-    let mut before = Sealer::new("bruit", &keyring(1), A, 1_797_999_999_999, 7);
-    for packet in [seal(&mut before, b"x"), before.seal_for_first_release(to, b"x").unwrap()] {
-        let place = seen(&packet, GENERATION_LAST).unwrap();
-        used.insert((place.generation, place.salt, place.counter));
-    }
+    seal_anew(&mut Sealer::new("bruit", &keyring(1), A, 1_797_999_999_999, 7));
     let mut a = Sealer::new("bruit", &keyring(1), A, 1_798_000_000_000, 7);
     for newer in 1..4 {
         let mut copy = Sealer::new("bruit", &keyring(1), A, 1_798_000_000_000 + newer, 9);
-        for _ in 0..3 {
-            for packet in [seal(&mut a, b"x"), a.seal_for_first_release(to, b"x").unwrap()] {
-                let place = seen(&packet, GENERATION_LAST).unwrap();
-                assert!(used.insert((place.generation, place.salt, place.counter)), "{place:?}");
-            }
-        }
+        (0..3).for_each(|_| seal_anew(&mut a));
         // The node goes on in the life of its copy.
         assert_eq!(open(&mut a, &seal(&mut copy, b"x")), Err(SealError::SameNode));
     }
@@ -296,7 +253,7 @@ proptest! {
             bytes[0] = VERSION;
             bytes[1..3].copy_from_slice(&b.used.id);
         }
-        prop_assert!(b.open(([10, 0, 0, 1], 4160).into(), &mut bytes).is_err());
+        prop_assert!(b.open(&mut bytes).is_err());
     }
 
     #[test]

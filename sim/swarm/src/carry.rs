@@ -8,7 +8,6 @@ use bytes::Bytes;
 use super::{
     host::{Step, Work},
     net::{HostId, gossip_address},
-    release::DEAF,
     software::Software,
     world::World,
 };
@@ -43,9 +42,6 @@ impl<S: Software> World<S> {
                 if let Event::Down(peer) = &event {
                     self.guard.called_down.extend(self.host_of(peer).map(|of| (id, of)));
                 }
-                if let Event::Refused { sender, why: DEAF } = event {
-                    self.found("DEAF", format!("host {id} got something from {sender}: {DEAF}"));
-                }
             }
         }
     }
@@ -59,22 +55,15 @@ impl<S: Software> World<S> {
             }
             None => datagram,
         };
-        let seals = host.process.as_mut().and_then(|process| process.seals.as_mut());
-        for packet in seals.map_or_else(|| vec![datagram.clone()], |seals| seals.seal(to, &datagram)) {
-            self.send_packet(id, to, &packet);
-        }
-    }
-
-    fn send_packet(&mut self, id: HostId, to: std::net::SocketAddr, packet: &Bytes) {
         let sender = self.hosts[id].node;
         // A packet to an address without a host is sent all the same.
         let dest = super::net::host_at(to.ip()).unwrap_or(usize::MAX);
-        let arrivals = self.net.datagram(id, dest, packet.len());
+        let arrivals = self.net.datagram(id, dest, datagram.len());
         if dest >= self.hosts.len() {
             return;
         }
         for delay in arrivals.into_iter().flatten() {
-            let work = Work::Datagram { from: gossip_address(id), sender, bytes: packet.clone() };
+            let work = Work::Datagram { from: gossip_address(id), sender, bytes: datagram.clone() };
             self.plan_for_any(dest, self.now() + delay, work);
         }
     }

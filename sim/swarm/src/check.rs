@@ -151,8 +151,7 @@ fn names_text(view: &View) -> String {
     text
 }
 
-/// I13 for what came after the first release: all live nodes that know of notes have the same ones. Their digests
-/// follow what that release reads of a leg.
+/// I13 for notes: all live nodes have the same ones. Their digest follows the [`first`] parts of a leg.
 pub fn unequal_notes<S: Software>(world: &mut World<S>) -> Option<Finding> {
     let hosts: Vec<(HostId, Peer)> = world.live().map(|host| (host.id, host.peer())).collect();
     let mut versions: BTreeMap<Vec<u8>, Vec<HostId>> = BTreeMap::new();

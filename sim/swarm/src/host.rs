@@ -15,7 +15,6 @@ use super::{
     net::{HostId, MESH_PORT, gossip_address},
     poison::Poison,
     release::Release,
-    seals::ReleaseSealer,
 };
 
 /// Datagrams that a socket keeps for a process that gets no time: as many as fit into 208 KiB, Linux's default.
@@ -61,8 +60,6 @@ pub struct Process<S> {
     pub life: u64,
     /// The node's part of the mesh.
     pub mesh: S,
-    /// How it seals its datagrams, if it does.
-    pub seals: Option<ReleaseSealer>,
     /// The latest view of the mesh.
     pub view: Arc<View>,
     /// When it started.
@@ -282,7 +279,6 @@ impl<S> Process<S> {
         Self {
             life,
             mesh,
-            seals: None,
             view: Arc::new(View::empty(node)),
             born,
             is_frozen: false,

@@ -5,7 +5,7 @@
 //!
 //! Read in this order: [`run`] is one run; [`scenario`] plans what happens in it; [`world`] holds the hosts and
 //! the time, [`mod@host`] is one of the hosts, [`carry`] does the shell's work for a mesh, [`net`] is the network,
-//! and [`release`] runs several versions of the software, [`seals`] those of their datagrams; [`guard`] watches all the time, and [`mod@check`] judges
+//! and [`release`] runs a later version beside this one; [`guard`] watches all the time, and [`mod@check`] judges
 //! at the end. `trials` are faults with time limits, and [`replacements`] ages a fleet. [`figures`] and [`report`] measure instead of judging.
 
 mod carry;
@@ -24,7 +24,6 @@ pub mod replacements;
 pub mod report;
 pub mod run;
 pub mod scenario;
-pub mod seals;
 pub mod software;
 mod trials;
 pub mod world;

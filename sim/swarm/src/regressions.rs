@@ -14,7 +14,7 @@ pub struct Regression {
 }
 
 /// All of them, oldest first.
-pub const REGRESSIONS: [Regression; 7] = [
+pub const REGRESSIONS: [Regression; 6] = [
     Regression {
         was: "a node that left and rejoined probed no member, so it never noticed that others had left too",
         scenario: "leave",
@@ -44,12 +44,6 @@ pub const REGRESSIONS: [Regression; 7] = [
         scenario: "flood",
         seed: 72,
         nodes: 3,
-    },
-    Regression {
-        was: "the checker expected notes to have spread before the only two nodes that understand them had met",
-        scenario: "upgrade",
-        seed: 179,
-        nodes: 44,
     },
     Regression {
         was: "when a partition healed, nodes called members of their own side down that had only taken a new identity",

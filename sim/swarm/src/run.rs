@@ -112,8 +112,8 @@ pub fn run_software<S: Software>(seed: u64, scenario: &Scenario, nodes: usize, p
 /// times the longest suspicion is 28 s.
 const DOUBT: Duration = Duration::from_secs(30);
 
-/// Return how much longer the notes of two nodes may differ. Older nodes pass no notes on, so two newer ones among
-/// them may have to wait until one probes the other. Each node probes every other once in a round, about one a
+/// Return how much longer the notes of two nodes may differ. A node that gossip has missed may have to wait
+/// until it probes one that has them. Each node probes every other once in a round, about one a
 /// second.
 fn two_rounds<S: Software>(world: &World<S>) -> Duration {
     Duration::from_secs(2 * world.live().count() as u64)

@@ -390,33 +390,16 @@ fn poison(plan: &mut Plan<'_>) {
     }
 }
 
-/// Generation of a node that has run the second release: a time in milliseconds, of the day before a simulation begins.
+/// A generation that counts in milliseconds, of the day before a simulation begins.
 const LONG: u64 = 1_767_139_200_000;
 
-/// Install older releases on all nodes, and return the one to which an upgrade can be taken back.
-///
-/// The first release does not hear a node of the second one that has started again, so the two are together only where
-/// the second one is new.
-fn install_older(plan: &mut Plan<'_>) -> Release {
-    let mesh = plan.dice.below(4);
-    for host in 0..plan.nodes {
-        let is_some = plan.dice.chance(300);
-        let (release, age) = match mesh {
-            0 => (Release::First, 0),
-            // Some nodes have tried the second release, and went back.
-            1 => (Release::First, if is_some { LONG } else { 5 }),
-            2 => (if is_some { Release::Second } else { Release::First }, 0),
-            _ => (Release::Second, if is_some { 0 } else { LONG }),
-        };
-        plan.at(0, Action::Install(host, release));
-        plan.at(0, Action::Age(host, age));
-    }
-    if mesh < 3 { Release::First } else { Release::Second }
-}
-
-/// Upgrade one node after the other from older releases. The upgrade may stop half-way, or be taken back.
+/// Upgrade one node after the other. The upgrade may stop half-way, or be taken back.
 fn upgrade(plan: &mut Plan<'_>) {
-    let older = install_older(plan);
+    for host in 0..plan.nodes {
+        if plan.dice.chance(300) {
+            plan.at(0, Action::Age(host, LONG));
+        }
+    }
     plan.weather = Weather::CALM.with_loss(plan.dice.pick(&[0, 10]).copied().unwrap_or(0));
     let mut hosts: Vec<(u64, HostId)> = (0..plan.nodes).map(|host| (plan.dice.roll(), host)).collect();
     hosts.sort_unstable();
@@ -424,10 +407,10 @@ fn upgrade(plan: &mut Plan<'_>) {
     let back = usize::try_from(plan.dice.below(upgraded as u64 * 2)).unwrap_or(0);
     let mut steps = Vec::new();
     for (_, host) in hosts.iter().take(upgraded) {
-        steps.push((*host, if plan.dice.chance(300) { Release::Next } else { Release::Upgraded }));
+        steps.push((*host, Release::Next));
     }
     for (_, host) in hosts.iter().take(upgraded).take(back) {
-        steps.push((*host, if plan.dice.chance(700) { older } else { Release::Upgraded }));
+        steps.push((*host, Release::Current));
     }
     let apart = (plan.end - plan.begin) / (steps.len() as u64 + 1);
     for (turn, &(host, release)) in (0..).zip(&steps) {
@@ -448,9 +431,6 @@ fn upgrade(plan: &mut Plan<'_>) {
 /// Replace up to half of the hosts, at once or within seconds. In some runs, the new ones come with an upgrade.
 fn replace(plan: &mut Plan<'_>) {
     let is_upgrade = plan.dice.chance(300);
-    if is_upgrade {
-        install_older(plan);
-    }
     let (from, spread) = (plan.some_time(12_000), [1, 1_000, 10_000][plan.dice.index(3)]);
     for host in plan.some(40).into_iter().take(plan.nodes / 2) {
         let at = from + plan.dice.below(spread);
@@ -458,7 +438,7 @@ fn replace(plan: &mut Plan<'_>) {
             plan.at(at, Action::Request(host, Request::Leave));
         }
         if is_upgrade {
-            plan.at(at, Action::Install(host, Release::Upgraded));
+            plan.at(at, Action::Install(host, Release::Next));
         }
         let reuses_address = plan.dice.chance(500);
         plan.at(at + 50, Action::Replace { host, reuses_address });

@@ -19,7 +19,6 @@ use super::{
     guard::Guard,
     host::{self, Host, Process, Request, Work},
     net::{HostId, Net, Weather, gossip_address, host_at},
-    seals::ReleaseSealer,
     software::Software,
 };
 
@@ -133,12 +132,10 @@ impl<S: Software> World<S> {
         }
         host.is_on = true;
         host.is_astray = host.wall_error < -BELIEVED_MS;
-        let wall_ms = host::now(self.now, self.now, host.wall_error).wall_ms;
-        host.generation = host.release.generation(host.generation, wall_ms);
+        host.generation += 1;
         self.starts += 1;
         let mut random = [0; 32];
         self.dice.fork(self.starts).fill(&mut random);
-        let [.., s0, s1, s2, s3] = random;
         let setup = Setup {
             peer: host.peer(),
             about: host.about(),
@@ -147,9 +144,7 @@ impl<S: Software> World<S> {
             saved: host.saved.clone(),
         };
         let mesh = S::new(setup, host::now(self.now, self.now, host.wall_error));
-        let mut process = Process::new(self.starts, mesh, host.node, self.now);
-        process.seals = ReleaseSealer::new(host.release, &host.peer(), u32::from_le_bytes([s0, s1, s2, s3]));
-        host.process = Some(process);
+        host.process = Some(Process::new(self.starts, mesh, host.node, self.now));
         self.trace.event(format_args!("start {id} generation {}", host.generation));
         for change in self.hosts[id].recover() {
             self.tell(id, Input::Local(change));
@@ -287,11 +282,7 @@ impl<S: Software> World<S> {
                     bytes.len(),
                     bruit_machine::dice::digest(&bytes)
                 ));
-                let seals = self.hosts[id].process.as_mut().and_then(|process| process.seals.as_mut());
-                let opened = seals.map_or(Some(bytes.clone()), |seals| seals.open(from, &bytes));
-                if let Some(bytes) = opened {
-                    self.tell(id, Input::Datagram { from, sender, bytes: &bytes });
-                }
+                self.tell(id, Input::Datagram { from, sender, bytes: &bytes });
             }
             Work::Wake => self.wake(id),
             Work::Look => self.hosts[id].process.iter_mut().for_each(|process| process.look_planned = false),

@@ -111,12 +111,8 @@ impl Detector {
         let question = state.probation.as_mut().and_then(|probation| probation.question_for(to));
         let datagram = question.as_deref().unwrap_or(datagram);
         state.sealer.seal(datagram, &mut sealed);
-        let again = state.sealer.seal_for_first_release(to, datagram);
         drop(state);
-
-        for packet in std::iter::once(sealed).chain(again) {
-            self.send_sealed(membership, to, &packet);
-        }
+        self.send_sealed(membership, to, &sealed);
     }
 
     fn send_sealed(&self, membership: &Membership, to: SocketAddr, packet: &[u8]) {
@@ -175,7 +171,7 @@ fn open_all(membership: &Membership, socket: Option<&mut Datagrams>) -> Vec<(Soc
     socket.drain(|from, packet| {
         core.traffic.lock().packets_in += 1;
         core.traffic.lock().sealed_bytes_in += packet.len() as u64;
-        match state.sealer.open(from, packet) {
+        match state.sealer.open(packet) {
             Ok(_) if membership.lacks_address.load(Relaxed) => *membership.last_caller.lock() = Some(from),
             Ok(opened) => {
                 let (sender, bytes) = (opened.sender, opened.bytes);

@@ -75,7 +75,7 @@ pub(crate) async fn identity_at(
             while found.is_none() {
                 socket.receive_patiently().await;
                 socket.drain(|from, packet| {
-                    let opened = sealer.open(from, packet).ok();
+                    let opened = sealer.open(packet).ok();
                     found = found.or(opened.and_then(|opened| answered_identity(opened.bytes, nonce)));
                 });
             }
