@@ -97,7 +97,7 @@ pub(crate) use pushes::Pushers;
 use registrants::Registrants;
 pub use removals::Removal;
 use save::Additions;
-pub use save::{Unsaved, saved_notes};
+pub use save::Unsaved;
 pub(crate) use storage::Statement;
 pub use storage::{Seniority, Storage};
 pub use unlisted::Unlisted;

@@ -50,7 +50,7 @@ pub use catalogue::{
     Absence, Boundary, BoundaryId, Catalogue, CatalogueStats, Entry, FAILOVER_OWNERS_MAX, Heard, Home,
     HomeChange, Lag, Leaver, LeftBehind, LeftSums, LeftTopic, LogEnd, Merged, NEWS_MAX, NewsKey, PAUSES_MAX,
     POLICIES_MAX, POLICY_MAX, Policy, PolicyEdit, PolicyHistory, PushPattern, Removal, Seniority, Step,
-    Storage, Term, Unlisted, Unsaved, Verb, rank, saved_notes,
+    Storage, Term, Unlisted, Unsaved, Verb, rank,
 };
 pub use clones::{Claim, CloneDatagram, Precedence};
 pub use config::view_interval;

@@ -5,8 +5,8 @@
 //!
 //! Changes are appended. Marks and notes merge in any order, so only `doomed` needs a rule: the last record of a name decides.
 //!
-//! The format can grow. Older versions skip fields that are added at the end of a record. They also skip a record
-//! that begins with a zero, where others have the length of a topic's name.
+//! The format can grow. A reader skips fields that are added at the end of a record. A note's record begins with a zero,
+//! where others have the length of a topic's name.
 
 use std::collections::BTreeSet;
 
@@ -151,24 +151,6 @@ impl Catalogue {
         }
         self.names.release(handle);
     }
-}
-
-/// Return the records of `saved` that the first release leaves out when it saves the names: the notes. Restore them after the
-/// names, which may be its own.
-#[must_use]
-pub fn saved_notes(saved: &[u8]) -> Vec<u8> {
-    let (mut notes, mut rest) = (Vec::new(), saved);
-    while !rest.is_empty() {
-        let Some((record, after)) = split(rest) else {
-            rest = rest.get(1..).unwrap_or_default();
-            continue;
-        };
-        if record.first() == Some(&0) {
-            push_raw(&mut notes, record);
-        }
-        rest = after;
-    }
-    notes
 }
 
 fn push(bytes: &mut Vec<u8>, record: &Record<'_>) {

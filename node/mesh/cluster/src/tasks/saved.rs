@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use self::names::NameFiles;
+use self::names::NameFile;
 pub(crate) use self::names::{CATALOGUE, NOTES};
 use crate::{
     changes::{
@@ -43,7 +43,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// What is on disk, and what could not be written.
 #[derive(Default)]
 struct OnDisk {
-    names: NameFiles,
+    names: NameFile,
     peers: Peers,
     late: [Vec<PolicyChange>; 2],
     cancelled: Vec<Cancelled>,
@@ -113,7 +113,7 @@ async fn save(changes: &Changes, kept: &mut OnDisk) {
             return;
         }
     }
-    if let Err(error) = kept.names.write(core).await {
+    if let Err(error) = kept.names.write(&*core.env.disk, &core.dir).await {
         tracing::warn!("cannot save what is known of the mesh in {}: {error}", core.dir.display());
         return;
     }
