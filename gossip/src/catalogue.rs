@@ -201,8 +201,6 @@ impl Catalogue {
             ..Self::default()
         };
         catalogue.set_about(about);
-        catalogue.note_release(me);
-        catalogue.listing.complete_from = catalogue.needs_lists().then_some(1);
         catalogue
     }
 

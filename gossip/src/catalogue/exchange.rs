@@ -9,7 +9,7 @@ use super::{
 use crate::{
     About, Digest, NodeId, Now, Payload,
     digest::{FactDigest, NameText, Record, Writer},
-    fact::{Fact, ITEMS_MAX, Segment, VERSION_MAX, holds},
+    fact::{Fact, ITEMS_MAX, Segment, VERSION_MAX},
     names::{BUCKETS, Handle, Mark, Names},
     stamp::Stamp,
 };
@@ -58,17 +58,6 @@ impl Catalogue {
     /// Return what the sender of a digest lacks, in at most `limit` bytes, which should be at least a few KiB. If
     /// not everything fits, the payload says so, and the answer to the sender's next digest continues.
     pub fn answer(&mut self, now: Now, theirs: &Digest, limit: usize) -> Payload {
-        self.answer_peer(now, theirs, limit, false)
-    }
-
-    /// The same for a peer that may need [lists](super::listing) of all channels.
-    pub(crate) fn answer_peer(
-        &mut self,
-        now: Now,
-        theirs: &Digest,
-        limit: usize,
-        needs_lists: bool,
-    ) -> Payload {
         self.tick(now);
         self.hosts.forgotten.remove(&theirs.from);
         self.believe_owner(theirs);
@@ -78,8 +67,7 @@ impl Catalogue {
         let known: BTreeMap<NodeId, &FactDigest> =
             theirs.facts.iter().map(|fact| (fact.owner, fact)).collect();
         for (owner, fact) in self.facts.iter().filter(|(owner, _)| !self.is_stranger(**owner)) {
-            let adds_implied = needs_lists && !self.is_complete(*owner, fact);
-            if !write_fact(*owner, fact, known.get(owner).copied(), adds_implied, &self.names, &mut writer) {
+            if !write_fact(*owner, fact, known.get(owner).copied(), &self.names, &mut writer) {
                 break;
             }
         }
@@ -178,7 +166,6 @@ impl Catalogue {
         });
         self.left_out += left_out;
         self.unhide_lost(owner);
-        self.note_release(owner);
         Ok(())
     }
 
@@ -292,7 +279,6 @@ fn write_fact(
     owner: NodeId,
     fact: &Fact,
     theirs: Option<&FactDigest>,
-    adds_implied: bool,
     names: &Names,
     writer: &mut Writer,
 ) -> bool {
@@ -315,11 +301,7 @@ fn write_fact(
         return false;
     }
     let mut upto = base;
-    let mut changes = changes(fact, base, full);
-    if adds_implied {
-        changes = with_implied(changes, fact, names);
-    }
-    for change in changes {
+    for change in changes(fact, base, full) {
         let fits = match change {
             Change::About(version) => fact.about.as_ref().is_none_or(|about| {
                 writer.push(&Record::About { version, about: about.as_ref().clone() }, END_SPARE)
@@ -366,17 +348,4 @@ fn changes(fact: &Fact, base: u64, full: bool) -> Vec<Change> {
     let mut wanted: Vec<Change> = all.filter(|change| is_wanted(change.version())).collect();
     wanted.sort_unstable_by_key(|change| change.version());
     wanted
-}
-
-/// Put behind each topic the channels that it implies, as a part of the same change.
-fn with_implied(changes: Vec<Change>, fact: &Fact, names: &Names) -> Vec<Change> {
-    let mut all = Vec::new();
-    for change in changes {
-        all.push(change);
-        if let Change::Name(version, topic, true) = change {
-            let implied = names.durable_channels(topic).filter(|channel| !holds(&fact.items, *channel));
-            all.extend(implied.map(|channel| Change::Name(version, channel, true)));
-        }
-    }
-    all
 }

@@ -45,7 +45,7 @@ pub(super) struct Hosts {
     members: Option<BTreeMap<NodeId, Presence>>,
     /// Since when each stranger has had a fact or a status here.
     strangers: BTreeMap<NodeId, Duration>,
-    /// The generations whose facts were forgotten. Releases up to 0.6.0 would bring them back.
+    /// The generations whose facts were forgotten. A peer that has yet to forget them would bring them back.
     pub(super) forgotten: BTreeMap<NodeId, u64>,
     /// Notes of this node's own status that it has written again, and has yet to broadcast.
     restated: Vec<(NewsKey, Bytes)>,
@@ -83,7 +83,6 @@ impl Catalogue {
         }
         let Some(mut fact) = self.facts.remove(&owner) else { return };
         fact.clear(&mut self.names);
-        self.listing.older.remove(&owner);
         if self.hosts.forgotten.len() >= OWNERS_MAX {
             self.hosts.forgotten.pop_first();
         }

@@ -5,12 +5,8 @@
 //! is, and only the nodes whose own users have asked for it list it. A fact has those, topics, the other channels of ephemeral topics,
 //! and channels that the node had before their name was made.
 //!
-//! A node lists all its channels while it lacks one that would be implied, or while a member runs a release before 0.6.0. Its
-//! [note](super::storage) then says from which change on the list is complete. Without that word, no reader concludes that a
-//! channel is missing.
-//!
-//! An older node cannot wait for those lists, and a node that is down makes none. So an [exchange](super::exchange) adds the
-//! implied channels to the facts that it sends to such a peer.
+//! A node lists all its channels while it lacks one that would be implied. Its [note](super::storage) then says from which change
+//! on the list is complete. Without that word, no reader concludes that a channel is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +14,7 @@ use bruit_wire::ChannelName;
 
 use super::{Catalogue, Statement};
 use crate::{
-    Capabilities, Capability, LocalChange, Name, NodeId, Now,
+    LocalChange, Name, NodeId, Now,
     fact::{Fact, Segment, holds},
     names::Handle,
 };
@@ -34,8 +30,6 @@ pub(super) struct Listing {
     relayed: BTreeSet<Handle>,
     /// Channels that would be implied, and that it does not hold.
     lacked: BTreeSet<Name>,
-    /// The nodes that need lists, by what they have last said of themselves.
-    pub(super) older: BTreeSet<NodeId>,
 }
 
 impl Catalogue {
@@ -112,33 +106,20 @@ impl Catalogue {
         self.names.find(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str))
     }
 
-    /// Note which release a node runs. Until it has said that after a start, its last word counts.
-    pub(super) fn note_release(&mut self, node: NodeId) {
-        let Some(about) = self.facts.get(&node).and_then(|fact| fact.about.as_ref()) else { return };
-        if Capabilities::of_release(&about.version).has(Capability::ImpliedChannels) {
-            self.listing.older.remove(&node);
-        } else {
-            self.listing.older.insert(node);
-        }
+    /// Begin or cease to list all channels, if that is called for.
+    pub(crate) fn review_listing(&mut self, now: Now) {
+        self.list_all(now, !self.listing.lacked.is_empty());
     }
 
-    /// Whether the release that this node says it runs needs lists.
-    pub(crate) fn needs_lists(&self) -> bool {
-        self.listing.older.contains(&self.me)
-    }
-
-    /// Begin or cease to list all channels, if that is called for. A member that is down counts: it may only be cut off.
-    pub(crate) fn review_listing(&mut self, now: Now, is_member: impl Fn(NodeId) -> bool) {
-        let Listing { complete_from, lacked, older, .. } = &self.listing;
-        let lists_all = !lacked.is_empty() || self.needs_lists() || older.iter().copied().any(is_member);
-        if lists_all != complete_from.is_some() {
+    pub(super) fn list_all(&mut self, now: Now, lists_all: bool) {
+        if lists_all != self.listing.complete_from.is_some() {
             self.restate(lists_all);
             self.announce_listing(now);
         }
     }
 
     /// Write this node's fact anew, so that every copy is replaced as a whole. Only an exchange can do that. So no reader sees
-    /// half a list, or the fact without its note, and whatever was added to a copy for an older node goes.
+    /// half a list, or the fact without its note.
     fn restate(&mut self, lists_all: bool) {
         let Some(fact) = self.facts.get(&self.me) else { return };
         let is_implied = |handle| self.names.name(handle).is_some_and(|name| self.is_implied(name));
@@ -163,10 +144,9 @@ impl Catalogue {
     }
 
     /// Whether a fact has all channels of its owner.
-    pub(super) fn is_complete(&self, owner: NodeId, fact: &Fact) -> bool {
+    fn is_complete(&self, owner: NodeId, fact: &Fact) -> bool {
         let said = self.storages.get(&owner).filter(|said| said.generation == fact.generation);
         said.and_then(|said| said.complete_from).is_some_and(|from| from <= fact.contiguous)
-            || self.listing.older.contains(&owner)
             || fact.is_registrant()
     }
 
@@ -174,6 +154,6 @@ impl Catalogue {
     pub(super) fn with_complete_lists(&self, said: &BTreeMap<NodeId, Statement>) -> BTreeSet<NodeId> {
         let listing = said.iter().filter(|(_, said)| said.complete_from.is_some()).map(|(node, _)| node);
         let has_arrived = |node: &NodeId| self.facts.get(node).is_some_and(|it| self.is_complete(*node, it));
-        listing.chain(&self.listing.older).copied().filter(has_arrived).collect()
+        listing.copied().filter(has_arrived).collect()
     }
 }

@@ -269,7 +269,6 @@ impl Catalogue {
         self.changed += 1;
         self.left_out += u64::from(applied.is_err());
         self.unhide_lost(owner);
-        self.note_release(owner);
         Ok(if has_gap { Taken::AboveGap } else { Taken::New })
     }
 

@@ -6,8 +6,8 @@
 //! leg 3: who I am, my members in those buckets that you lack,     what you lack
 //! ```
 //!
-//! A leg is `version, number, identity, incarnation` and its parts, each after its length. The first release stops
-//! reading there. Later additions follow as parts with a tag (u8) and a length (u32), and a node skips those that
+//! A leg is `version, number, identity, incarnation` and its parts, each after its length. Behind them come
+//! *later* parts with a tag (u8) and a length (u32), and a node skips those that
 //! it does not know. They are a digest of the notes, and the notes that a peer lacks, which only a peer that has
 //! sent such a digest gets.
 //!
@@ -33,10 +33,10 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
-/// Tags of parts that the first release does not read.
+/// Tags of the later parts.
 const NOTES_DIGEST: u8 = 1;
 const NOTES: u8 = 2;
-/// An empty part: its sender needs no lists of durable channels. A node that joins has had no other way to say so.
+/// An empty part: its sender needs no lists of durable channels. Without it, a peer may add them to the facts that it sends.
 const IMPLIED_CHANNELS: u8 = 3;
 /// Maximum size of the notes in a leg, in bytes; the rest comes with the next exchange.
 const NOTES_MAX: usize = LEG_MAX / 4;
@@ -362,23 +362,20 @@ impl Mesh {
 
     /// End a leg with what a peer lacks according to its digests; `later` is what followed the parts of its leg.
     fn put_lacking(&mut self, now: Now, leg: &mut Vec<u8>, digest: &Digest, later: &[u8]) {
-        let needs_lists = later_part(later, IMPLIED_CHANNELS).is_none();
         let later = self.later_parts(later);
         let room = LEG_MAX.saturating_sub(leg.len() + later.len() + 16);
-        put_part(leg, &self.catalogue.answer_peer(now, digest, room, needs_lists));
+        put_part(leg, &self.catalogue.answer(now, digest, room));
         leg.extend_from_slice(&later);
     }
 
-    /// Write the parts that the first release does not read, in answer to a peer's parts of that kind.
+    /// Write the later parts, in answer to a peer's parts of that kind.
     fn later_parts(&self, theirs: &[u8]) -> Vec<u8> {
         let mut parts = Vec::new();
         put_later(&mut parts, NOTES_DIGEST, &self.catalogue.notes_digest());
         if let Some(digest) = later_part(theirs, NOTES_DIGEST) {
             put_later(&mut parts, NOTES, &self.catalogue.answer_notes(digest, NOTES_MAX));
         }
-        if !self.catalogue.needs_lists() {
-            put_later(&mut parts, IMPLIED_CHANNELS, &[]);
-        }
+        put_later(&mut parts, IMPLIED_CHANNELS, &[]);
         parts
     }
 

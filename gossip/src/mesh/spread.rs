@@ -100,7 +100,7 @@ impl Summaries {
 impl Mesh {
     /// Pass on the catalogue's commands to the broker, and check whether the catalogue has changed.
     pub(super) fn follow_catalogue(&mut self, now: Now) {
-        self.catalogue.review_listing(now, |node| self.roster.best(node).is_some());
+        self.catalogue.review_listing(now);
         let restated = self.catalogue.take_restated();
         self.tell_notes(restated);
         while let Some((name, order)) = self.catalogue.take_own_order() {

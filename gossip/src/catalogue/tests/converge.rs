@@ -78,9 +78,7 @@ impl World {
             Step::Restart(node) => self.nodes[node % count].restart(now),
             Step::Wait(ms) => self.ms += ms,
             Step::List(node, lists) => {
-                let catalogue = &mut self.nodes[node % count].catalogue;
-                catalogue.listing.older.insert(NodeId::new(77));
-                catalogue.review_listing(now, |_| lists);
+                self.nodes[node % count].catalogue.list_all(now, lists);
             }
         }
         for node in &mut self.nodes {

@@ -4,9 +4,8 @@ use super::*;
 use crate::packet::Items;
 
 /// A node that has written its note.
-fn started(id: u64, version: &str) -> Node {
+fn started(id: u64) -> Node {
     let mut node = Node::new(id);
-    node.catalogue = Catalogue::new(node.id, 1, About { version: version.to_owned(), ..about(id) });
     let seniority = Seniority::Established;
     let storage =
         Storage { holds_copies: true, has_failed: false, is_full: false, is_transient: false, seniority };
@@ -16,9 +15,8 @@ fn started(id: u64, version: &str) -> Node {
 
 /// One direction of an exchange, as the mesh runs it.
 fn tell(from: &mut Node, to: &mut Node) {
-    from.catalogue.review_listing(now(0), |_| true);
-    let payload =
-        from.catalogue.answer_peer(now(0), &to.catalogue.digest(), 1 << 20, to.catalogue.needs_lists());
+    from.catalogue.review_listing(now(0));
+    let payload = from.catalogue.answer(now(0), &to.catalogue.digest(), 1 << 20);
     let mut merged = to.catalogue.merge(now(0), from.id, &payload);
     let notes = from.catalogue.answer_notes(&to.catalogue.notes_digest(), 1 << 20);
     to.catalogue.merge_notes(now(0), Items::new(&notes), &mut merged);
@@ -28,7 +26,7 @@ fn tell(from: &mut Node, to: &mut Node) {
 
 /// A node with the channels `t/a` and `t/b`, and one that knows of it.
 fn owner_and_reader() -> (Node, Node) {
-    let (mut owner, mut reader) = (started(1, "0.6.0"), started(2, "0.6.0"));
+    let (mut owner, mut reader) = (started(1), started(2));
     for channel in ["t/a", "t/b"] {
         owner.catalogue.create(now(0), &name(channel));
     }
@@ -37,7 +35,7 @@ fn owner_and_reader() -> (Node, Node) {
     (owner, reader)
 }
 
-/// The channels in a copy of a fact, which are all that an older release shows.
+/// The channels in a copy of a fact.
 fn listed(reader: &Node, owner: &Node) -> Vec<String> {
     texts(&reader.view(&[owner]).held_topics(owner.id))
 }
@@ -76,7 +74,7 @@ fn a_node_lists_its_channels_for_as_long_as_it_lacks_one() {
     let (mut owner, mut reader) = owner_and_reader();
     owner.lose(now(0), &name("t/a"));
     owner.catalogue.note_lack(&name("t/a"));
-    owner.catalogue.review_listing(now(0), |_| true);
+    owner.catalogue.review_listing(now(0));
     let notes = owner.catalogue.answer_notes(&[], 1 << 20);
     reader.catalogue.merge_notes(now(0), Items::new(&notes), &mut Merged::default());
     assert_eq!(shown(&reader, &owner), ["a", "b"], "a list that has not arrived says nothing");
@@ -88,29 +86,6 @@ fn a_node_lists_its_channels_for_as_long_as_it_lacks_one() {
     tell(&mut owner, &mut reader);
     assert_eq!(shown(&reader, &owner), ["a", "b"]);
     assert!(listed(&reader, &owner).is_empty());
-}
-
-#[test]
-fn an_older_node_gets_lists_with_its_first_exchange_and_until_it_is_upgraded() {
-    let (mut owner, mut reader) = owner_and_reader();
-    let mut older = started(3, "0.5.0+83b3bd1");
-    tell(&mut reader, &mut older);
-    assert_eq!(listed(&older, &owner), ["a", "b"], "the owner has not been asked");
-
-    owner.delete(now(1), &name("t"));
-    owner.make(now(2), &name("t"));
-    owner.catalogue.create(now(2), &name("t/b"));
-    owner.obey(now(2));
-    tell(&mut older, &mut owner);
-    tell(&mut owner, &mut reader);
-    tell(&mut reader, &mut older);
-    assert_eq!(listed(&older, &owner), ["b"], "what was added for it does not stay");
-
-    older.restart(now(3));
-    tell(&mut older, &mut owner);
-    tell(&mut owner, &mut reader);
-    assert!(listed(&reader, &owner).is_empty());
-    assert_eq!(shown(&reader, &owner), ["b"]);
 }
 
 #[test]
@@ -162,15 +137,15 @@ fn a_relayed_channel_is_no_news_and_counts_while_another_node_lists_it() {
 }
 
 #[test]
-fn a_relayed_channel_is_listed_beside_an_older_node_and_once_it_has_a_consumer_here() {
+fn a_relayed_channel_is_listed_while_all_are_and_once_it_has_a_consumer_here() {
     let (mut owner, mut reader, created) = relaying();
-    let mut older = started(3, "0.5.0+83b3bd1");
-    tell(&mut older, &mut owner);
-    tell(&mut owner, &mut older);
-    assert_eq!(listed(&older, &owner), ["a", "b", EPHEMERAL]);
+    owner.lose(now(0), &name("t/a"));
+    owner.catalogue.note_lack(&name("t/a"));
+    tell(&mut owner, &mut reader);
+    assert_eq!(listed(&reader, &owner), ["b", EPHEMERAL]);
 
-    older.restart(now(1));
-    tell(&mut older, &mut owner);
+    owner.make(now(0), &name("t/a"));
+    owner.catalogue.tick(now(2_000));
     tell(&mut owner, &mut reader);
     assert!(listed(&reader, &owner).is_empty());
 
