@@ -184,6 +184,9 @@ pub struct Catalogue {
     /// Time of the first call.
     started: Option<Now>,
     ticked: Option<Duration>,
+    /// Has it stand for a peer that turns nobody away.
+    #[cfg(test)]
+    pub(crate) overlooks_versions: bool,
 }
 
 impl Catalogue {

@@ -6,7 +6,7 @@ use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Interest, NodeId, Peer, Storage};
+use crate::{Interest, NodeId, Outdated, Peer, Storage};
 
 /// Both clocks, as the shell has just read them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +51,13 @@ impl About {
     pub fn endpoints(&self) -> impl Iterator<Item = (&str, u16)> {
         let addresses = self.broadcast_addresses.iter().filter(|_| self.tcp_port != 0);
         addresses.map(|address| (address.as_str(), self.tcp_port))
+    }
+
+    /// Whether this is a node of one of the releases 0.1.0 to 0.6.0, which are [turned away](Outdated).
+    pub(crate) fn is_outdated(&self) -> bool {
+        let minor =
+            self.version.strip_prefix("0.").and_then(|rest| rest.split_once('.')?.0.parse::<u32>().ok());
+        self.registered_from.is_none() && matches!(minor, Some(1..=6))
     }
 }
 
@@ -336,6 +343,8 @@ pub enum Event {
         /// The address of the other process.
         address: SocketAddr,
     },
+    /// A node is turned away. This is repeated now and then while any such node keeps calling.
+    Outdated(Outdated),
     /// A peer sent something impossible. It was left out, and the rest was used.
     Refused {
         /// The peer.

@@ -63,8 +63,8 @@ pub use identity::{Identity, IdentityError, InvalidNodeId, NodeId};
 pub use interest::{ChannelHash, Interest};
 pub use keyring::{Fingerprint, InvalidFingerprint, KEYS_MAX, Keyring, KeyringError};
 pub use mesh::{
-    CallsElsewhere, Excerpt, ExchangeError, FORGET_AFTER_MAX, Mesh, REMEMBERED, Setup, answered_identity,
-    ask_identity, asked_identity,
+    CallsElsewhere, Excerpt, ExchangeError, FORGET_AFTER_MAX, Mesh, Outdated, REMEMBERED, Setup,
+    answered_identity, ask_identity, asked_identity,
 };
 pub use peer::Peer;
 pub use profile::Profile;

@@ -3,6 +3,7 @@
 //! foca handles membership (SWIM with suspicion), and news of the catalogue travels in the same datagrams. This
 //! module adds what foca lacks: the verdict on which nodes are dead ([`suspect`]), exchanges that make certain
 //! what gossip makes likely ([`exchange`]), the joining, leaving and healing of nodes ([`join`]), and their [`forgetting`].
+//! Nodes that are [`outdated`] are turned away.
 //!
 //! Time comes in with each call and all timers are kept here, so the same inputs give the same outputs.
 
@@ -15,6 +16,7 @@ mod forgetting;
 mod join;
 mod listing;
 mod lives;
+mod outdated;
 mod policies;
 mod pushes;
 mod roll_call;
@@ -41,6 +43,7 @@ pub use exchange::ExchangeError;
 use foca::{Foca, Incarnation, NoCustomBroadcast, State};
 pub use forgetting::FORGET_AFTER_MAX;
 pub use lives::{answered_identity, ask_identity, asked_identity};
+pub use outdated::Outdated;
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use crate::{
@@ -90,6 +93,7 @@ pub struct Mesh {
     foca: Foca<Peer, PeerCodec, StdRng, NoCustomBroadcast>,
     effects: swim::Effects,
     roster: Roster,
+    turned_away: outdated::TurnedAway,
     probe: suspect::Probe,
     cases: Cases,
     looks: BTreeMap<SocketAddr, suspect::LookingAt>,
@@ -178,6 +182,7 @@ impl Mesh {
             foca: Foca::new(me, pace.foca(1), foca_rng, PeerCodec::default()),
             effects: swim::Effects::default(),
             roster: Roster::new(me),
+            turned_away: BTreeMap::new(),
             probe: suspect::Probe::default(),
             cases: Cases::default(),
             looks: BTreeMap::new(),
@@ -288,7 +293,7 @@ impl Mesh {
         }
         self.shown = Some(version);
         self.rtts_shown = now.elapsed;
-        let mut members: Vec<Member> = self.others().map(shown).collect();
+        let mut members: Vec<Member> = self.others().map(|entry| self.member(entry)).collect();
         members.push(Member {
             peer: self.me,
             state: if self.left { MemberState::Left } else { MemberState::Alive },
@@ -324,7 +329,7 @@ impl Mesh {
         self.catalogue.remembers_departures()
     }
 
-    /// Whether this life of a node, or its last one, has said that it has handed over its messages. Earlier releases never do.
+    /// Whether this life of a node, or its last one, has said that it has handed over its messages.
     #[must_use]
     pub fn has_retired(&self, peer: &Peer) -> bool {
         self.catalogue.has_retired(peer)
@@ -377,7 +382,7 @@ impl Mesh {
         let ids = self.roster.ids().filter(|id| *id != self.me.id);
         let entries = ids.filter_map(|id| self.roster.best(id));
         let is_gone = |peer| self.catalogue.is_gone_for_good(peer) || self.is_predecessor(peer);
-        entries.filter(move |entry| entry.is_active() || !is_gone(&entry.peer))
+        entries.filter(move |entry| self.is_present(entry) || !is_gone(&entry.peer))
     }
 
     /// Return what to keep on disk for [`Setup::saved`], if that has changed since the last call. These are only the changes, unless
@@ -395,7 +400,7 @@ impl Mesh {
         stats.alive = u64::from(!self.left);
         stats.left = u64::from(self.left);
         for entry in self.others() {
-            *match state(entry) {
+            *match self.state(entry) {
                 MemberState::Alive => &mut stats.alive,
                 MemberState::Suspect => &mut stats.suspect,
                 MemberState::Down => &mut stats.down,
@@ -467,23 +472,21 @@ impl Mesh {
             .map(|entry| (entry.peer.id, entry.peer.generation))
             .filter(move |(id, _)| *id != me)
     }
-}
 
-const fn state(entry: &Entry) -> MemberState {
-    match entry.state {
-        State::Alive => MemberState::Alive,
-        State::Suspect => MemberState::Suspect,
-        State::Down if entry.left => MemberState::Left,
-        State::Down => MemberState::Down,
+    fn state(&self, entry: &Entry) -> MemberState {
+        match entry.state {
+            State::Down if entry.left => MemberState::Left,
+            State::Alive if self.is_present(entry) => MemberState::Alive,
+            State::Suspect if self.is_present(entry) => MemberState::Suspect,
+            State::Alive | State::Suspect | State::Down => MemberState::Down,
+        }
     }
-}
 
-fn shown(entry: &Entry) -> Member {
-    Member {
-        peer: entry.peer,
-        state: state(entry),
-        about: None,
-        rtt: entry.rtt,
-        since_ms: entry.since.wall_ms.saturating_sub(entry.down_before.as_millis() as u64),
+    fn member(&self, entry: &Entry) -> Member {
+        let since_ms = match self.turned_away_since(&entry.peer) {
+            Some(since) => since.wall_ms,
+            None => entry.since.wall_ms.saturating_sub(entry.down_before.as_millis() as u64),
+        };
+        Member { peer: entry.peer, state: self.state(entry), about: None, rtt: entry.rtt, since_ms }
     }
 }

@@ -9,21 +9,19 @@
 //! cluster's secret. The hello tells apart two clusters with the same authority.
 //!
 //! **How it grows.** A new feature gets its own purpose. A node answers [`Answer::Unknown`] to a purpose that it
-//! does not know, and the caller then skips the node or asks in the older way. An addition to an existing purpose
+//! does not know, and the caller then skips the node. An addition to an existing purpose
 //! may be used on a connection whose version has it: each end offers its [`VERSIONS`] in the handshake (ALPN), and
 //! the highest version that both have applies to the connection.
 
 use std::ops::RangeInclusive;
 
-/// The versions of the peer protocol that this program speaks.
+/// The versions of the peer protocol that this program offers.
 ///
-/// 1. The first release, which closes a [link](crate::relay) on which it receives anything that it does not know.
-/// 2. The same, but what is not known is skipped.
-/// 3. Messages may have [headers](crate::nsq::Headers), and a link can [reject](crate::relay::GiveBack::Rejected) a message.
-/// 4. A link can [detach](crate::relay::Ask::Detach) deliveries, have requests confirmed, pass on messages, and be asked to
-///    close.
-/// 5. A stream can move from QUIC to a [trunk](crate::trunk), and a node resets the connections to its last process.
+/// Those below [`MEMBERS_SPEAK`] serve only for an [exchange](Purpose::Exchange), which is the same in all. From it a node learns
+/// the release of a peer that is too old, and so can turn it away with the reason.
 pub const VERSIONS: RangeInclusive<u8> = 1..=5;
+/// The lowest version of any member.
+pub const MEMBERS_SPEAK: u8 = 5;
 /// The version that brought headers and rejections.
 pub const SIDECAR: u8 = 3;
 /// The version with which deliveries outlast their link.
@@ -51,7 +49,7 @@ pub enum Purpose {
     /// blob.
     Hide = 5,
     /// Have a node answer an HTTP request for itself alone. The caller sends the method, a space, and path and query;
-    /// it gets the status (u16 LE) and the body. Since version 3, a line feed and a body may follow the query.
+    /// it gets the status (u16 LE) and the body. A line feed and a body may follow the query.
     Ask = 6,
     /// Keep copies of the caller's messages; see [`replication`](crate::replication).
     Copy = 7,
@@ -63,7 +61,7 @@ pub enum Purpose {
     /// Have a node follow a change before its user gets an answer: see `node/mesh/cluster/src/changes/barrier`.
     Barrier = 10,
     /// Compare clocks. The caller gets a blob: the node's time in milliseconds since 1970 (u64 LE), and 1 if the node is sure
-    /// to have the mesh's policies, or else 0. From 0.4.0 on, up to 120 ids follow (u64 LE): members that are down, and that a
+    /// to have the mesh's policies, or else 0. Up to 120 ids follow (u64 LE): members that are down, and that a
     /// majority has outlived.
     Clock = 11,
     /// Ask a node to open links; see [`invitation`](crate::invitation).

@@ -166,6 +166,7 @@ impl Catalogue {
         });
         self.left_out += left_out;
         self.unhide_lost(owner);
+        self.note_version(owner);
         Ok(())
     }
 

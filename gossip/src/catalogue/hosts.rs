@@ -47,6 +47,8 @@ pub(super) struct Hosts {
     strangers: BTreeMap<NodeId, Duration>,
     /// The generations whose facts were forgotten. A peer that has yet to forget them would bring them back.
     pub(super) forgotten: BTreeMap<NodeId, u64>,
+    /// Those that were [outdated](crate::About::is_outdated) when they last spoke of themselves.
+    outdated: BTreeSet<NodeId>,
     /// Notes of this node's own status that it has written again, and has yet to broadcast.
     restated: Vec<(NewsKey, Bytes)>,
 }
@@ -58,6 +60,24 @@ impl Catalogue {
         if before.is_none() || presence == Presence::Live {
             self.hosts.forgotten.remove(&node);
         }
+    }
+
+    /// Note the version in a fact that has changed.
+    pub(super) fn note_version(&mut self, node: NodeId) {
+        #[cfg(test)]
+        if self.overlooks_versions {
+            return;
+        }
+        if self.facts.get(&node).and_then(|fact| fact.about.as_ref()).is_some_and(|it| it.is_outdated()) {
+            self.hosts.outdated.insert(node);
+        } else {
+            self.hosts.outdated.remove(&node);
+        }
+    }
+
+    /// The hosts that may be outdated. This saves a look at every member for each packet.
+    pub(crate) fn outdated(&self) -> impl Iterator<Item = NodeId> {
+        self.hosts.outdated.iter().copied()
     }
 
     /// Forget a host that is no member any more. What it has said after this `generation` stays: it may be back elsewhere.
@@ -83,6 +103,7 @@ impl Catalogue {
         }
         let Some(mut fact) = self.facts.remove(&owner) else { return };
         fact.clear(&mut self.names);
+        self.hosts.outdated.remove(&owner);
         if self.hosts.forgotten.len() >= OWNERS_MAX {
             self.hosts.forgotten.pop_first();
         }

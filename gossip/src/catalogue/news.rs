@@ -269,6 +269,7 @@ impl Catalogue {
         self.changed += 1;
         self.left_out += u64::from(applied.is_err());
         self.unhide_lost(owner);
+        self.note_version(owner);
         Ok(if has_gap { Taken::AboveGap } else { Taken::New })
     }
 

@@ -200,7 +200,7 @@ impl Catalogue {
         self.write_storage(now, self.me, &value)
     }
 
-    fn write_storage(&mut self, now: Now, node: NodeId, value: &[u8]) -> Option<(NewsKey, Bytes)> {
+    pub(crate) fn write_storage(&mut self, now: Now, node: NodeId, value: &[u8]) -> Option<(NewsKey, Bytes)> {
         let key = storage_key(node);
         let bytes = Note { stamp: self.stamp_for_status(now, &key), key: &key, value }.to_bytes();
         self.keep_note(&bytes)?;

@@ -73,6 +73,9 @@ pub enum ExchangeError {
     /// This node has left the mesh.
     #[error("this node has left the mesh")]
     Left,
+    /// Its sender is [turned away](crate::Outdated).
+    #[error("from a version that is too old")]
+    Outdated,
 }
 
 /// When to exchange, and with whom.
@@ -206,6 +209,7 @@ impl Mesh {
         put_part(&mut leg, &self.catalogue.digest());
         self.put_lacking(now, &mut leg, &digest, rest);
         self.outrank_facts(now, &digest);
+        self.review_versions(now);
         self.spur(now);
         Ok(leg.into())
     }
@@ -308,6 +312,9 @@ impl Mesh {
         let incarnation = take_varint(rest).and_then(|number| number.try_into().ok());
         if peer.id != from || peer.gossip == self.me.gossip {
             return Err(ExchangeError::Foreign);
+        }
+        if self.turned_away_since(&peer).is_some() {
+            return Err(ExchangeError::Outdated);
         }
         Ok((peer, incarnation.ok_or(ExchangeError::Malformed)?))
     }

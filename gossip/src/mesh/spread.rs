@@ -100,6 +100,7 @@ impl Summaries {
 impl Mesh {
     /// Pass on the catalogue's commands to the broker, and check whether the catalogue has changed.
     pub(super) fn follow_catalogue(&mut self, now: Now) {
+        self.review_versions(now);
         self.catalogue.review_listing(now);
         let restated = self.catalogue.take_restated();
         self.tell_notes(restated);
@@ -284,7 +285,7 @@ impl Mesh {
         let generation = match self.roster.best(node) {
             // What the roster has of this node are its earlier lives at other addresses.
             _ if node == self.me.id => self.me.generation,
-            Some(entry) if !entry.is_active() => entry.peer.generation,
+            Some(entry) if !self.is_present(entry) => entry.peer.generation,
             _ => return,
         };
         self.leaves_for_good |= node == self.me.id;

@@ -105,6 +105,9 @@ impl Mesh {
             return;
         }
         let datagram = Datagram::parse(bytes);
+        if self.turns_away(now, sender, datagram.as_ref()) {
+            return;
+        }
         if datagram.is_some() {
             self.heard = now.elapsed;
         }
@@ -299,23 +302,23 @@ impl Mesh {
             self.close_case(peer.gossip, after.state == State::Alive && replaced.is_none());
         }
         if let Some(gone) = replaced.filter(|gone| gone.is_active() && gone.peer.id != peer.id) {
-            self.outputs.push_back(Output::Event(Event::Down(gone.peer)));
+            self.report(gone.peer, Event::Down);
         }
         match after.state {
             State::Down if was_active => {
                 self.last_death = now.elapsed;
                 self.timers.set_no_later(Due::Heal, now.elapsed + self.heal_interval(now));
-                self.outputs.push_back(Output::Event(Event::Down(peer)));
+                self.report(peer, Event::Down);
             }
             State::Down => {}
             State::Alive | State::Suspect => {
                 if !was_active {
-                    self.outputs.push_back(Output::Event(Event::Up(peer)));
+                    self.report(peer, Event::Up);
                     self.arrived(now, &peer);
                 }
                 if after.state == State::Suspect {
                     self.tally.suspicions += 1;
-                    self.outputs.push_back(Output::Event(Event::Suspected(peer)));
+                    self.report(peer, Event::Suspected);
                     self.hear_suspicion(now, &peer, after.incarnation, None);
                 }
             }

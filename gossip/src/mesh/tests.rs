@@ -3,6 +3,7 @@
 
 mod forgetting;
 mod lives;
+mod outdated;
 mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};

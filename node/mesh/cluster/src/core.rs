@@ -34,7 +34,7 @@ use std::{
 use bruit_broker::Broker;
 use bruit_config::{Config, MeshConfig};
 use bruit_env::Env;
-use bruit_gossip::{Input, Keyring, MemberState, Mesh, NodeId, Now, Peer, Sealer, Unlisted, View};
+use bruit_gossip::{Input, Keyring, MemberState, Mesh, NodeId, Now, Outdated, Peer, Sealer, Unlisted, View};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -167,6 +167,11 @@ impl Core {
 
     pub(super) fn talks_to(&self, node: NodeId) -> bool {
         self.state.lock().probation.as_ref().is_none_or(|probation| probation.knows(node))
+    }
+
+    /// Why a node is turned away, if it is.
+    pub(super) fn outdated(&self, node: NodeId) -> Option<Outdated> {
+        self.state.lock().mesh.outdated(node).cloned()
     }
 
     pub(super) fn refusal_to_join(&self) -> Option<String> {

@@ -25,6 +25,7 @@ pub(crate) mod missing;
 pub(crate) mod moved;
 pub(crate) mod obstacle;
 pub(crate) mod original;
+pub(crate) mod outdated;
 pub(crate) mod outlived;
 pub(crate) mod peers;
 pub(crate) mod port_check;

@@ -74,7 +74,7 @@ pub(crate) async fn identity_at(
         let answer = async {
             while found.is_none() {
                 socket.receive_patiently().await;
-                socket.drain(|from, packet| {
+                socket.drain(|_, packet| {
                     let opened = sealer.open(packet).ok();
                     found = found.or(opened.and_then(|opened| answered_identity(opened.bytes, nonce)));
                 });

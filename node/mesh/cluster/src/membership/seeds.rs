@@ -342,7 +342,8 @@ async fn join_missing(membership: &Membership, remembered: &mut Remembered, sile
         core.woken.notify_one();
     }
     let overdue = silences.overdue(silent);
-    let is_explained = core.refusal_to_join().is_some() || core.turned_away().is_some();
+    let has_outdated = view.members().iter().any(|it| core.outdated(it.peer.id).is_some());
+    let is_explained = core.refusal_to_join().is_some() || core.turned_away().is_some() || has_outdated;
     if alone && !overdue.is_empty() && !is_explained {
         silences.logged = Some(Instant::now());
         tracing::warn!(

@@ -21,7 +21,7 @@ use crate::{
         detector::{self, Detector},
         exchange,
         joining::Stage,
-        port_check,
+        outdated, port_check,
     },
     transport::socket::Datagrams,
 };
@@ -152,7 +152,7 @@ pub(crate) fn act(changes: &Arc<Changes>, detector: &Detector, local: &mut Local
 }
 
 /// Log an event. Close the connections to a peer that is down.
-fn tell(core: &Core, event: Event) {
+fn tell(core: &Arc<Core>, event: Event) {
     match event {
         Event::Up(peer) => tracing::info!("{} is up at {}", named(core, &peer), peer.gossip),
         Event::Suspected(peer) => {
@@ -179,6 +179,7 @@ fn tell(core: &Core, event: Event) {
             "{address} runs under this node's id: its data directory is a copy of this one's. One of the two takes \
              another id"
         ),
+        Event::Outdated(node) => outdated::turn_away(core, &node),
         Event::Refused { sender, why } => {
             tracing::warn!("rejected invalid gossip from {}: {why}", core.hosts.label(sender))
         }

@@ -5,7 +5,7 @@
 //! | copies and forwarded publishes | a trunk: a publisher waits for them, and TCP reports a killed peer at once |
 //! | the same to a far peer | QUIC, and moves at once: a publisher would wait six round trips for a trunk |
 //! | to a peer to which such a stream has begun on a trunk | that trunk |
-//! | to a peer of an earlier release, or one that has many streams already | a trunk |
+//! | to a peer that has many streams already | a trunk |
 //! | any other, and all where no trunk can be had | QUIC, and [moves](super::moves) once its connection carries much |
 
 use std::{
@@ -15,7 +15,7 @@ use std::{
 };
 
 use bruit_gossip::Peer;
-use bruit_wire::peer::{MOVES, Purpose};
+use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -44,7 +44,6 @@ pub(crate) async fn open(
         // The handshake measures the distance.
         let connection = pool.connect(peer).await?;
         (is_for_publishers && distances.to(peer.id).is_zero())
-            || connection.version < MOVES
             || connection.bulk_streams.count() >= OVER_QUIC_MAX
     };
     if takes_trunk && let Some((stream, version)) = trunk::open(trunks, peer, purpose).await? {
@@ -57,7 +56,7 @@ pub(crate) async fn open(
         trunks: Arc::downgrade(trunks),
         peer: *peer,
         continuation: Arc::downgrade(&continuation),
-        due: Mutex::new((stream.connection.version >= MOVES).then(Instant::now)),
+        due: Mutex::new(Some(Instant::now())),
     });
     if is_for_publishers && !takes_trunk {
         mover.begin(Instant::now());

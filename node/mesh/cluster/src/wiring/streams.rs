@@ -1,12 +1,12 @@
 //! Hands each stream that a peer opens to the module for its purpose.
 
-use bruit_wire::peer::Purpose;
+use bruit_wire::peer::{MEMBERS_SPEAK, Purpose};
 
 use crate::{
     changes::{deletion_news, tombstone},
     core::Core,
     handle::MeshHandle,
-    membership::{ask, exchange, invitations, keys},
+    membership::{ask, exchange, invitations, keys, outdated},
     tasks::{barriers, standing},
     transport::{quic::Incoming, trunk},
 };
@@ -14,8 +14,15 @@ use crate::{
 /// Serve a stream that a peer opened.
 pub(super) async fn serve(mesh: MeshHandle, incoming: Incoming) {
     let MeshHandle { core, membership, changes, unused, .. } = &mesh;
+    if !core.talks_to(incoming.from) {
+        return;
+    }
+    if let Some(node) = core.outdated(incoming.from) {
+        return drop(outdated::refuse(core, &node, incoming).await);
+    }
     let Incoming { from, purpose, stream } = incoming;
-    if !core.talks_to(from) {
+    // Such a node is about to be turned away, and would misread what follows.
+    if purpose != Purpose::Exchange && stream.connection.version < MEMBERS_SPEAK {
         return;
     }
     let outcome = match purpose {

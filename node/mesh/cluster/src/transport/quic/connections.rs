@@ -5,7 +5,6 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_gossip::{NodeId, Peer};
-use bruit_wire::peer::MOVES;
 use parking_lot::Mutex;
 use quinn::{Connection, VarInt};
 use tokio::time::Instant;
@@ -163,8 +162,8 @@ impl Connections {
 
     /// Stop using the connections of a peer that has restarted, until they prove to be alive. Return those to ping.
     pub(super) fn doubt(&mut self, address: SocketAddr) -> Vec<Connection> {
-        // A young one probably leads to the new process. If not, that resets it at the first packet, which earlier releases cannot.
-        let is_safe = |it: &Entry| it.connection.version >= MOVES && it.since.elapsed() < AHEAD_OF_GOSSIP;
+        // A young one probably leads to the new process. If not, that resets it at the first packet.
+        let is_safe = |it: &Entry| it.since.elapsed() < AHEAD_OF_GOSSIP;
         let entries = self.0.get_mut(&address).into_iter().flatten();
         entries.map(|it| if is_safe(it) { it.connection.quic.clone() } else { it.doubt() }).collect()
     }

@@ -108,7 +108,6 @@ fn the_highest_version_that_both_ends_speak_holds() {
         [(5_usize, 5_usize, 5), (5, 4, 4), (5, 3, 3), (5, 2, 2), (5, 1, 1), (1, 5, 1)]
     {
         let (mut server, mut client) = node_of("c", &keyring(&[1]), A);
-        // The first release offers only version 1.
         let cut = |protocols: &mut Vec<Vec<u8>>, version| drop(protocols.drain(..5 - version));
         cut(&mut client.alpn_protocols, ours);
         cut(&mut server.alpn_protocols, theirs);
