@@ -83,7 +83,7 @@ impl Interest {
         head.into_iter().chain(hashes.iter().flat_map(|hash| hash.0.to_le_bytes())).collect()
     }
 
-    /// Read the front of `bytes`, and return the rest too. Earlier releases write none.
+    /// Read the front of `bytes`, and return the rest too.
     pub(crate) fn parse(bytes: &[u8]) -> (Self, &[u8]) {
         match *bytes {
             [serial, ALL, ref rest @ ..] => (Self { serial, hashes: None }, rest),

@@ -11,11 +11,9 @@
 //! a piece of news: u16 length, tag, content
 //! ```
 //!
-//! **How it grows.** The first release refuses what it does not know, but it stops reading at an impossible
-//! length. So every datagram must always begin as that release writes it. Anything newer follows such a length, as
-//! further pieces of news with tags from [`LATER`] on. Newer nodes skip kinds, tags and trailing bytes that they
-//! do not know. So no node needs to know a peer's version, and a node may go back to an older version at any time.
-//! `golden` checks this against the bytes of the first release.
+//! **How it grows.** The *first* pieces of news have tags below [`LATER`]. All others follow an impossible length,
+//! [`END_OF_FIRST`]. A node skips kinds, tags and trailing bytes that it does not know. So no node needs to know a
+//! peer's version, and an upgrade can be taken back at any time. `golden` checks the bytes.
 
 use bytes::Bytes;
 use foca::Incarnation;
@@ -29,9 +27,9 @@ use crate::{
 pub(crate) const VERSION: u8 = 1;
 /// Longest piece of news, with its tag.
 pub(crate) const ITEM_MAX: usize = 420;
-/// First tag that the first release does not know.
+/// Lowest tag of the news that follows [`END_OF_FIRST`].
 const LATER: u8 = 4;
-/// Stands in place of a length. The first release reads no further.
+/// Stands in place of a length, between the first pieces of news and the later ones.
 const END_OF_FIRST: u16 = u16::MAX;
 
 /// A parsed datagram.
@@ -144,7 +142,7 @@ pub(crate) fn outlived(node: NodeId, generation: u64, sealed: u64) -> Bytes {
 pub(crate) struct Builder {
     bytes: Vec<u8>,
     start: usize,
-    /// News that the first release does not know.
+    /// The news that follows [`END_OF_FIRST`].
     later: Vec<u8>,
 }
 

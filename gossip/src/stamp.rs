@@ -9,8 +9,8 @@ use crate::Now;
 const AHEAD_MAX_MS: u64 = 48 * 60 * 60 * 1000;
 
 const COUNTER_BITS: u32 = 16;
-/// The lowest ten bits of the stamp of a command that has [boundaries](crate::Boundary). Older releases pass a stamp on as it is,
-/// which they would not do with a new field. Should one of their own end like this, its command takes less, and never more.
+/// The lowest ten bits of the stamp of a command that has [boundaries](crate::Boundary). A stamp is passed on as it is,
+/// which a further field would not be. Should any other end like this, its command takes less, and never more.
 const POSITIONED: u64 = 0x3ff;
 
 /// A moment: milliseconds since 1970 in the upper 48 bits, and below them a counter for events within one

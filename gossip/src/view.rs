@@ -184,7 +184,7 @@ impl View {
         }
     }
 
-    /// Return what a member says about its disk. `None` until that has arrived, and for earlier releases.
+    /// Return what a member says about its disk. `None` until that has arrived.
     #[must_use]
     pub fn storage(&self, id: NodeId) -> Option<Storage> {
         self.storages.get(&id).map(|said| said.storage)
@@ -202,13 +202,13 @@ impl View {
         self.forget_after(id) < crate::REMEMBERED
     }
 
-    /// Return whom a member serves. `None` until it has said so, which 0.7.0 never does.
+    /// Return whom a member serves. `None` until it has said so, which not every member does.
     #[must_use]
     pub fn admission(&self, id: NodeId) -> Option<&bruit_wire::trust::Admission> {
         self.storages.get(&id)?.admission.as_ref()
     }
 
-    /// Whether a member says that it has been told to stop. Releases before 0.7.0 do not say.
+    /// Whether a member says that it has been told to stop.
     #[must_use]
     pub fn is_stopping(&self, id: NodeId) -> bool {
         self.storages.get(&id).is_some_and(|said| said.is_stopping)
@@ -434,7 +434,7 @@ impl View {
         self.storages.get(&id).map(|said| &said.interest)
     }
 
-    /// Return the live nodes that may have consumers of a channel, by id. Earlier releases are not among them.
+    /// Return the live nodes that may have consumers of a channel, by id.
     #[must_use]
     pub fn consumers(&self, topic: &str, channel: &str) -> Vec<&Member> {
         let hash = ChannelHash::of(topic, channel);

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! key    2 | 4 | in postcard: name, id, entry
-//! value  nothing, so every release passes the note on and forgets it after a week
+//! value  nothing, so the note is passed on, and forgotten after a week
 //! stamp  that of the id
 //! ```
 
@@ -183,7 +183,7 @@ impl Catalogue {
             }
         }
 
-        // A deletion by an older release does not say what it knew of.
+        // A deletion without entries does not say what it knew of.
         let gone = self.deleted_at(name);
         let is_undone =
             |id: BoundaryId| !id.verb.removes() && id.stamp <= gone && !self.has_entries_of_deletion(name);

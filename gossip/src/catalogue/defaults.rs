@@ -1,7 +1,7 @@
 //! Defaults: the [policies](super::policies) that belong to one queue, and are deleted with it.
 //!
-//! A default that can drop messages has a *past* once it has changed. That is a note beside it, which older releases save and pass
-//! on without showing it:
+//! A default that can drop messages has a *past* once it has changed. That is a note beside it, which is saved and
+//! passed on, but not shown:
 //!
 //! ```text
 //! key   3 | pattern | 0xff | "earlier:" in place of "default:", and the rest of the key
@@ -36,7 +36,7 @@ const PAST: u8 = 2;
 /// Most earlier values of a default, and most defaults that have any.
 const EARLIER_MAX: usize = 8;
 const PASTS_MAX: usize = 32_768;
-/// Most bytes of key and value in a note that every release can restore.
+/// Most bytes of key and value in a note that can be restored from disk.
 const SAVED_MAX: usize = 242;
 /// The bit of an earlier value which says that it drops what the last one keeps. The others are its [`fingerprint`].
 const RELAXED: u32 = 1;
@@ -179,7 +179,7 @@ impl Catalogue {
         let past = self.past(&note_key(pattern, key));
         let is_current =
             past.as_ref().is_some_and(|it| it.value.as_deref() == self.policy_value(pattern, key));
-        // 0.4.0 notes only when it has changed a default, and not from what.
+        // What 0.4.0 has stored says only when a default was changed, and not from what.
         let is_unknown = !is_current
             && history_at(&self.policy_histories, pattern, key).is_some_and(PolicyHistory::has_changed);
         is_unknown || past.is_some_and(|past| past.values().any(|it| it & !RELAXED == fingerprint(value)))
@@ -256,8 +256,8 @@ impl Catalogue {
     /// A member that is away may have declared them again, or may return after any time. So they leave no trace only if the
     /// deletion `is_known_everywhere`.
     ///
-    /// Other nodes cannot conclude this from the deletion. 0.4.0 left the defaults, and gave them no new stamp when their queue was
-    /// declared again: a `keep` that is older than a deletion may well be in use.
+    /// Other nodes cannot conclude this from the deletion. In what 0.4.0 has stored, defaults outlast a deletion, and have no new
+    /// stamp if their queue was declared again: a `keep` that is older than a deletion may well be in use.
     pub(crate) fn delete_defaults(&mut self, name: &Name, is_known_everywhere: bool) -> Vec<Vec<u8>> {
         let (stamp, keys) = (self.deleted_at(name), self.keys_of_defaults(name, true));
         let delete = |key: &Vec<u8>| match is_known_everywhere {
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn any_value_may_be_an_earlier_one_after_a_change_by_an_older_release() {
+    fn any_value_may_be_an_earlier_one_after_a_change_that_left_no_past() {
         let [mut node, _] = pair();
         for (second, value, is_in_doubt) in [(1, "narrow", false), (2, "narrow", false), (3, "wide", true)] {
             node.set_policy(at(second), ("t/c", ONLY), Some(value), "app");

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! written off   key 4 | node (u64 LE)                         value: the last generation that is meant (u64 LE); none takes it back
-//! retired       key 6 | node (u64 LE) | generation (u64 LE)   no value, so that earlier releases forget it too
+//! retired       key 6 | node (u64 LE) | generation (u64 LE)   no value, so that it is forgotten after a week
 //! finished      key 12 | node | generation | renewal (u32 LE)   no value; its replica has nothing left
 //! left nothing  the same key | 1                                no value; it had no unfinished message when it stopped
 //! ```

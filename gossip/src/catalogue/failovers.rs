@@ -8,7 +8,7 @@
 //! value its generation (u64 LE) | ids of owners whose messages it serves | 0 | ids of others
 //! ```
 //!
-//! Earlier releases read only the first page, so owners with a backlog come first.
+//! Owners with a backlog come first.
 
 use std::collections::BTreeMap;
 

@@ -115,7 +115,7 @@ impl Catalogue {
         self.make_at(now, name, made);
     }
 
-    /// Create a name with the stamps that releases before 0.3.0 gave it.
+    /// Create a name with stamps that have no positions.
     #[cfg(test)]
     pub(crate) fn create_by_time(&mut self, now: Now, name: &Name) {
         for name in super::lasting_with_topic(name) {

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! key    15 | in postcard: a `Leaver`, a `Part`
-//! value  nothing, so every release passes the note on and forgets it after a week
+//! value  nothing, so the note is passed on, and forgotten after a week
 //! ```
 
 use std::collections::BTreeMap;

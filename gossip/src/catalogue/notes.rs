@@ -14,7 +14,7 @@
 //!
 //! ```text
 //! 1   more about a node than `About` has room for: see `storage`. The value begins with the generation that it
-//!     applies to, so that it means nothing once the node runs an older version again.
+//!     applies to, so that it means nothing once the node has started again.
 //! 2   an order for a name: see `orders`, `boundaries` and `unused`
 //! 3   a policy: see `policies` and `defaults`
 //! 4   a node that will not come back: see `departures`
@@ -50,7 +50,7 @@ use crate::{
 /// Maximum number of notes. Above it, those that are not in force are dropped: the same ones on every node. Users are refused
 /// more pauses and policies well before, which leaves room for what they change at several nodes at once.
 const NOTES_MAX: usize = 320_000;
-/// Below this many notes, no release drops any to make room.
+/// Below this many notes, there is room for those that only refine an order.
 const FEW: usize = 8_192;
 
 /// What is lost with a note, least first.

@@ -5,7 +5,7 @@
 use super::{Catalogue, defaults::Step, notes::Note, policies::note_key};
 use crate::{Now, names::mix, stamp::Stamp};
 
-/// The value of a policy that went with its queue. Every release reads it as unset, by nobody.
+/// The value of a policy that went with its queue. It reads as unset, by nobody.
 pub(super) const RETRACTED: &[u8] = &[0, 0];
 /// By how much a retraction and a renewal outrank the note that they replace. Joining two notes adds 1.
 const RETRACTION: u64 = 2;

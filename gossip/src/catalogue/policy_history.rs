@@ -4,7 +4,7 @@
 //! up for the time since the first change that it missed. So the note lists the times of changes, unless its stamp is the only one:
 //!
 //! ```text
-//! alice @1767145656000,1767149256000      behind who set it, where releases up to 0.3.0 only display it
+//! alice @1767145656000,1767149256000      behind who set it
 //! ```
 
 use std::collections::BTreeSet;

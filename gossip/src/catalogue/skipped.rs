@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! key    11 | in postcard: name, owner, first, end
-//! value  nothing, so every release passes the note on and forgets it after a week
+//! value  nothing, so the note is passed on, and forgotten after a week
 //! ```
 
 use std::ops::Range;

@@ -1,8 +1,7 @@
 //! What a node says about its disk: whether it keeps copies for others, whether it still works, and whether it is new.
 //!
 //! This is a [note](super::notes), because [`About`](crate::About) cannot grow. It also lists the node's
-//! [capabilities](Capabilities) and its [interest](Interest). 0.1.0 writes no such note, and 0.2.0 stops writing and reading before
-//! those two.
+//! [capabilities](Capabilities) and its [interest](Interest).
 //!
 //! ```text
 //! key   1 | the node's id
@@ -38,7 +37,7 @@ pub struct Storage {
     pub holds_copies: bool,
     /// Whether its disk has stopped working, so that its replicas have to serve its messages.
     pub has_failed: bool,
-    /// Whether it refuses publishes for lack of space. Releases before 0.4.0 do not say.
+    /// Whether it refuses publishes for lack of space.
     pub is_full: bool,
     /// Whether its disk goes with its process, as a pod's does, so that nobody waits for it to come back.
     pub is_transient: bool,
@@ -229,10 +228,9 @@ impl Catalogue {
             is_transient: has(IS_TRANSIENT),
             seniority,
         };
-        let (capabilities, (interest, mut rest)) = match rest.split_first_chunk() {
-            Some((capabilities, rest)) => (Capabilities::from_bytes(*capabilities), Interest::parse(rest)),
-            None => (Capabilities::OF_0_2, Default::default()),
-        };
+        let mut rest = rest;
+        let capabilities = Capabilities::from_bytes(take(&mut rest).unwrap_or_default());
+        let (interest, mut rest) = Interest::parse(rest);
         let generation = u64::from_le_bytes(*generation);
         let complete_from = take(&mut rest).map(u64::from_le_bytes).filter(|from| *from > 0);
         let forget_after = take(&mut rest).map_or(REMEMBERED, parse_forget_after);
@@ -272,9 +270,9 @@ mod tests {
     const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
 
     #[test]
-    fn a_node_can_do_what_its_note_says_or_else_what_its_release_could() {
+    fn a_node_can_do_what_its_present_note_says() {
         let node = NodeId::new(1);
-        // Whether a member that is down has SQS, has positions, and is known to lack them.
+        // Whether a member that is down is known to have implied homes, and to lack them.
         let seen = |catalogue: &Catalogue, generation, version: Option<&str>| {
             let peer =
                 Peer { id: node, generation, renewal: 0, gossip: ([127, 0, 0, 1], 1).into(), mesh_port: 2 };
@@ -287,17 +285,10 @@ mod tests {
                 rtt: None,
                 since_ms: 0,
             }]);
-            [
-                view.can(node, Capability::Sqs),
-                view.can(node, Capability::Positions),
-                view.lacks(node, Capability::Positions),
-            ]
+            [view.can(node, Capability::ImpliedHomes), view.lacks(node, Capability::ImpliedHomes)]
         };
         let mut hearer = Catalogue::new(NodeId::new(2), 1, About::default());
-        assert_eq!(seen(&hearer, 3, None), [false, false, false]);
-        assert_eq!(seen(&hearer, 3, Some("0.1.0+5d12dc6")), [false, false, true]);
-        assert_eq!(seen(&hearer, 3, Some("0.2.0")), [true, false, true]);
-        assert_eq!(seen(&hearer, 3, Some("0.10.0")), [true, true, false]);
+        assert_eq!(seen(&hearer, 3, None), [false, false]);
 
         let mut teller = Catalogue::new(node, 3, About::default());
         let storage = Storage {
@@ -308,13 +299,13 @@ mod tests {
             seniority: Seniority::New,
         };
         hearer.hear_note(NOW, &teller.announce_storage(NOW, 3, storage).unwrap().1);
-        assert_eq!(seen(&hearer, 3, None), [true, true, false]);
-        assert_eq!(seen(&hearer, 4, Some("0.1.0")), [false, false, true], "it was rolled back");
+        assert_eq!(seen(&hearer, 3, None), [true, false]);
+        assert_eq!(seen(&hearer, 4, Some("0.7.0")), [false, true], "it was rolled back");
 
         hearer.write_storage(NOW, node, b"\x05\0\0\0\0\0\0\0\x01");
-        assert_eq!(seen(&hearer, 5, None), [true, false, true], "the note of 0.2.0");
-        hearer.write_storage(NOW, node, b"\x06\0\0\0\0\0\0\0\x01\x10\0\0\0\0\0\0\xffmore");
-        assert_eq!(seen(&hearer, 6, Some("9.0.0")), [false, true, false], "the note of a later release");
+        assert_eq!(seen(&hearer, 5, None), [false, true], "a note that ends early");
+        hearer.write_storage(NOW, node, b"\x06\0\0\0\0\0\0\0\x01\0\0\0\0\x02\0\0\xffmore");
+        assert_eq!(seen(&hearer, 6, Some("9.0.0")), [true, false], "the note of a later release");
     }
 
     #[test]
@@ -407,7 +398,7 @@ mod tests {
             (view.storage(node), view.serves_itself(node))
         };
         assert_eq!(seen(&hearer, 3), (Some(storage), false));
-        assert_eq!(seen(&hearer, 4), (None, true), "it may run an earlier release now");
+        assert_eq!(seen(&hearer, 4), (None, true), "it has started again");
 
         hearer.forget_host(NOW, node, 2);
         assert_eq!(seen(&hearer, 3).0, Some(storage), "only an earlier life is gone");

@@ -7,7 +7,7 @@
 //! ```text
 //! key    13 | node (u64 LE) | for how many ms it had been down (u64 LE) | its host's name
 //!        | unless that is a day: 0xff | for how many seconds it is awaited in all (u32 LE)
-//! value  nothing, so every release passes the note on and forgets it after a week
+//! value  nothing, so the note is passed on, and forgotten after a week
 //! ```
 
 use std::time::Duration;

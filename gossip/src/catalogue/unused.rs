@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! key    2 | 5 deleted, 6 its gap was reported | topic | 0xff | channel
-//! value  nothing, so every release passes the note on and forgets it after a week
+//! value  nothing, so the note is passed on, and forgotten after a week
 //! stamp  that of the deletion
 //! ```
 //!
 //! Such channels come and go with hosts, and each creation may have [entries](super::boundaries) for every host. Nobody reads
-//! those once the creation is superseded, so they go with the channel. Other deletions leave them, since an earlier release
-//! would offer them again at each exchange.
+//! those once the creation is superseded, so they go with the channel. Other deletions leave them, as peers do, which
+//! would otherwise offer them again at each exchange.
 
 use super::{
     Catalogue,

@@ -1,7 +1,7 @@
 //! Notices a node that announces an address at which others do not reach it: this one, or a peer.
 //!
 //! A hello names the address that its sender was told to join, and all later packets the one that their receiver announces. So
-//! a node that gets only hellos, again and again, has announced the wrong one. Every release sends these packets.
+//! a node that gets only hellos, again and again, has announced the wrong one.
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -64,7 +64,7 @@ impl Mesh {
     /// Go on above a clone that is about to give way. Peers may have taken its seals and facts for this node's.
     pub fn outrank_clone(&mut self, now: Now, generation: u64) {
         if (self.me.generation..GENERATION_MAX).contains(&generation) {
-            // Seals only draw level. Peers of earlier releases would drop further clones of that generation without a word.
+            // Seals only draw level, so that peers go on hearing further clones of that generation.
             self.least_seal = self.least_seal.max(generation);
             self.begin_generation(now, generation + 1);
         }
@@ -99,7 +99,7 @@ impl Mesh {
     }
 }
 
-/// Return a datagram that asks whatever node is at `address` who it is. Every release answers it, and none takes the
+/// Return a datagram that asks whatever node is at `address` who it is. That one answers without taking the
 /// sender for a member.
 #[must_use]
 pub fn ask_identity(address: SocketAddr, nonce: u32) -> Bytes {

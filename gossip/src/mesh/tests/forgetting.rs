@@ -48,7 +48,7 @@ impl Net {
         self.node(node).catalogue.stats().owners
     }
 
-    /// Have a node hear of hosts that are no members, as from a full node of 0.6.0.
+    /// Have a node hear of hosts that are no members.
     fn hear_of_strangers(&mut self, node: u64, count: usize) {
         let now = self.clock();
         for stranger in (5_000..).take(count).map(NodeId::new) {

@@ -16,8 +16,7 @@ pub(crate) enum Request {
     News(Excerpt),
     /// Write the catalogue to disk now. Answered by a [`Reply`] once it is there.
     Save,
-    /// Answered by the [age](crate::changes::channel_ages) in ms of each of these creations, if the node knows it. Releases up to 0.5.0 end the stream
-    /// at this request and those below.
+    /// Answered by the [age](crate::changes::channel_ages) in ms of each of these creations, if the node knows it.
     Ages(Vec<BoundaryId>),
     /// Answered by a [`Reply`].
     Cancelled(Cancelled),
@@ -85,8 +84,7 @@ pub(crate) async fn receive<T: DeserializeOwned>(stream: &mut PeerStream) -> io:
 #[derive(Debug)]
 pub(crate) enum Reply {
     Followed(Followed),
-    /// The change is stamped days ahead of its time. This is sent as an empty message, which releases up to 0.4.0 cannot
-    /// parse, so that they too report the node as missing.
+    /// The change is stamped days ahead of its time. This is sent as an empty message.
     Refused,
 }
 

@@ -84,7 +84,7 @@ pub(crate) fn apply(membership: &Membership, broker: &Broker, configured: &[Poli
 
 /// Which topics get a home for their `order` or `dedupe`.
 ///
-/// An older member counts while it is away too. It may come back as it was, and each switch would reorder messages.
+/// A member without implied homes counts while it is away too. It may come back as it was, and each switch would reorder messages.
 fn implied(membership: &Membership, view: &View) -> Implied {
     let members = || view.members().iter().map(|member| member.peer.id);
     let has_copies = members().any(|node| view.storage(node).is_none_or(|disk| disk.holds_copies));
@@ -103,7 +103,7 @@ fn reordered<'a>(view: &'a View, followed: &'a View, policies: &Policies) -> BTr
     topics
 }
 
-/// What every node has to be able to do for a policy to hold, if earlier releases cannot.
+/// What every node has to be able to do for a policy to hold.
 pub fn capability_for(key: &str, value: &str) -> Option<Capability> {
     match key {
         _ if plain_key(key) != key => Some(Capability::Defaults),

@@ -7,7 +7,7 @@ use bruit_gossip::Name;
 
 use super::{Changes, barrier::commands::spread};
 
-/// For how many channels a node does that. Earlier releases have little room for notes.
+/// For how many channels a node does that. Each takes a note on every node.
 const CHANNELS_MAX: usize = 1024;
 
 /// See [`MeshHandle::note_skipped`](crate::MeshHandle::note_skipped).

@@ -2,8 +2,8 @@
 //!
 //! The cluster name and the secret guard packets, but not a data directory. If they differ from those that it was last used with,
 //! either its mesh has changed them, or the host is now in another mesh, which would adopt its catalogue. So the node is on
-//! *probation*: it gossips only with the members that it knew. Every other address is merely asked who is there, which all releases
-//! answer without taking the asker for a member. [`moved`](crate::membership::moved) ends it.
+//! *probation*: it gossips only with the members that it knew. Every other address is merely asked who is there, which a node
+//! answers without taking the asker for a member. [`moved`](crate::membership::moved) ends it.
 //!
 //! A stranger that calls gets the same question with a nonce of its own, from which it learns that it was [`TurnedAway`].
 

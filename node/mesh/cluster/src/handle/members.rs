@@ -62,7 +62,7 @@ impl MeshHandle {
         self.core.with_mesh(|mesh, now| mesh.announce_stopping(now, is_stopping));
     }
 
-    /// Whether this life of a node has said that it has handed over its messages. Earlier releases never do.
+    /// Whether this life of a node has said that it has handed over its messages.
     pub fn has_retired(&self, peer: &Peer) -> bool {
         self.core.state.lock().mesh.has_retired(peer)
     }

@@ -81,7 +81,7 @@ impl MeshHandle {
         ask::ask_raw(&self.membership, peers, question).await
     }
 
-    /// Like [`ask_raw`](Self::ask_raw), for a POST with a body. Releases before 0.2.0 understand none.
+    /// Like [`ask_raw`](Self::ask_raw), for a POST with a body.
     pub async fn post(
         &self,
         peers: Vec<Peer>,

@@ -45,7 +45,7 @@ impl Lookout<'_> {
         }
     }
 
-    /// Ask wherever gossip has seen this node's id. Peers of earlier releases give no hints.
+    /// Ask wherever gossip has seen this node's id.
     pub(crate) fn look_around(&mut self) {
         for address in self.state.mesh.namesakes(self.now) {
             self.ask(address);

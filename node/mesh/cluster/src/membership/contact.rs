@@ -4,7 +4,7 @@ use bruit_gossip::{Event, Member, Now, Seniority};
 
 use super::{Membership, joining::Stage};
 
-/// How long a member that has come may take to say whether it is new, ms. Released versions never do.
+/// How long a member that has come may take to say whether it is new, ms.
 const INTRODUCED_MS: u64 = 10_000;
 
 /// Note when this node loses touch with others, and gets in touch again.

@@ -1,7 +1,7 @@
 //! Whether news may be held up, and whether this node is new to its mesh. Pure.
 //!
-//! That decides which finished messages are kept for channels that the node has yet to hear of. The [`older`](crate::changes::older)
-//! releases' commands have only times, and it also tells whether one of those comes late.
+//! That decides which finished messages are kept for channels that the node has yet to hear of. It also tells whether a
+//! command that goes [by its time](crate::changes::by_time) comes late.
 //!
 //! A member whose peer is cut off for a while:
 //!

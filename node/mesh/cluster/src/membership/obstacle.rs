@@ -2,7 +2,7 @@
 //!
 //! A hello is answered at the address that its sender announces, and a question for a node's identity at the one that it came
 //! from. So if only the question gets a response, the announced address is at fault. If neither does, TCP tells a closed UDP
-//! port from a host that is gone. Every release responds in these ways.
+//! port from a host that is gone.
 
 use std::{
     io::ErrorKind,

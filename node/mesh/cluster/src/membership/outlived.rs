@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use bruit_gossip::NodeId;
 
-/// How many are named in one response. Earlier releases take no longer ones.
+/// How many are named in one response. Peers take no longer ones.
 const NAMED_MAX: usize = 120;
 
 #[derive(Debug, Default)]

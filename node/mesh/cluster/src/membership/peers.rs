@@ -52,11 +52,11 @@ pub(crate) struct Peers {
     pub(crate) new_since: Option<u64>,
     /// Whether it had no topic then, so that all its messages are later, whatever their stamps.
     began_empty: bool,
-    /// The settings under which it has known them. Releases before 0.6.0 neither write nor keep this.
+    /// The settings under which it has known them. Files from before 0.6.0 lack this.
     cluster: Option<Cluster>,
     /// The fingerprint of the seeds that it had under those settings.
     pub(crate) seeds: Option<u64>,
-    /// Those of them that it did without. Releases before 0.7.0 neither write nor keep this.
+    /// Those of them that it did without. Files from before 0.7.0 lack this.
     pub(crate) silent: Option<SilentSeeds>,
     /// All other members, also those that are away.
     pub(crate) known: Vec<Known>,
@@ -242,7 +242,6 @@ impl Peers {
         let empty = if self.began_empty { " empty" } else { "" };
         let new = self.new_since.iter().map(|since| format!("new {since}{empty}\n"));
         let awaited = self.awaited.iter().map(|name| format!("join {name}\n"));
-        // In lines of their own, since the first release takes only a line with nothing but an address.
         let ids =
             self.members.iter().filter_map(|(address, id)| Some(format!("node {address} {}\n", (*id)?)));
         let known = self.known.iter().map(|known| format!("{known}\n"));

@@ -45,7 +45,7 @@ const SEEDS_MAX: usize = 1_024;
 /// clients, and the last one that is left would never serve all its queues.
 const JOINING_MAX: Duration = Duration::from_secs(30);
 
-/// Gossip addresses of members, each with the node that had it. Earlier releases did not save that.
+/// Gossip addresses of members, each with the node that had it. The file that 0.1.0 has stored lacks the nodes.
 pub(crate) type Remembered = BTreeMap<SocketAddr, Option<NodeId>>;
 
 /// The nodes to join.

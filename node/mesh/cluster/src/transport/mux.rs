@@ -26,7 +26,7 @@ use tokio::{
     time::{Instant, Sleep},
 };
 
-/// Most streams, as in every release. Further ones take QUIC.
+/// Most streams, which both ends have to agree on. Further ones take QUIC.
 const STREAMS_MAX: u32 = 4_096;
 /// How often each end sends a heartbeat.
 const BEAT: Duration = Duration::from_secs(2);

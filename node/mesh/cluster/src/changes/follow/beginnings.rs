@@ -119,7 +119,7 @@ pub(super) fn catch_up(changes: &Arc<Changes>, log: &Arc<Topic>, names: &[Name])
             channel_ages::ask(&changes, &Vec::from_iter(undated.iter().flatten().map(|it| it.id))).await;
 
         for (name, creations) in undecided.iter().zip(undated) {
-            // A deletion beside older nodes has left a time in place of numbers.
+            // A deletion without positions has left a time in place of numbers.
             let floor = match core.deleted_until_ms(name) {
                 time_ms if time_ms == 0 || is_all_in_doubt => 0,
                 time_ms => log.first_since(time_ms).await,
@@ -164,7 +164,7 @@ fn begin(changes: &Arc<Changes>, log: &Arc<Topic>, name: &Name, clues: &Clues) -
         .iter()
         .map(|it| first_owed(&changes.membership, log, name, it, clues))
         .collect::<Option<_>>()?;
-    // A copy does not say where a channel began, nor does a checkpoint of 0.3.0. Gossip can bring a name before its creation, so until
+    // A copy does not say where a channel began, nor does a checkpoint that 0.3.0 has stored. Gossip can bring a name before its creation, so until
     // the catalogue says that a missed creation is done, that may be anywhere before this start or failover.
     let is_in_doubt = missed.iter().any(|it| it.missed.is_some());
     let at_the_latest = is_in_doubt.then(|| log.position_at_start(None).end);

@@ -107,8 +107,7 @@ pub struct Report {
     pub nodes: Vec<NodeKeys>,
     /// How many nodes are down or stopped, and missed the operation.
     pub down: usize,
-    /// Which ones. Earlier releases only count those that are down.
-    #[serde(default)]
+    /// Which ones.
     pub absent: Vec<AbsentNode>,
 }
 
