@@ -1,13 +1,11 @@
-//! The bytes of the first release, recorded from it in `golden/first.txt`. Every later version must read them, and
-//! write them unchanged, since nodes of that release refuse anything else.
+//! What the last release sends and has stored, recorded from it. Its nodes have to work beside this version.
 //!
-//! `golden/second.txt` has what the second release added: the news of orders, policies and copies, and an exchange of them.
-//!
-//! `golden/sealed-*.txt` has datagrams as they went over the cable between two nodes of each release: the ports of both, and
-//! the packet. In that of `5d12dc6`, a policy is set, a channel is paused, a third node dies, and one of the two leaves.
-//! In that of `00aabd7`, a policy is set, a channel is paused, and a node with `--forget-after 15m` stops.
-//!
-//! `golden/stored-00aabd7.txt` is the file `catalogue` of the data directory that is recorded of 0.7.0.
+//! | in `golden/` | what it has |
+//! |---|---|
+//! | `names-00aabd7.txt` | What [`datagrams`] and [`legs`] return there. This version has to read it, and write the same. |
+//! | `notes-00aabd7.txt` | The same for [`notes`]: the news of orders, policies and copies, and an exchange of them. |
+//! | `sealed-00aabd7.txt` | Datagrams as they went over the cable: the ports of both nodes, and the packet. A policy is set, a channel is paused, and a node with `--forget-after 15m` stops. |
+//! | `stored-00aabd7.txt` | The file `catalogue` of the recorded data directory. |
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -20,19 +18,9 @@ use crate::{
     packet::{self, Builder, Datagram, Item, Look},
 };
 
-const FIRST: &str = include_str!("golden/first.txt");
-const SECOND: &str = include_str!("golden/second.txt");
-const SEALED: [&str; 9] = [
-    include_str!("golden/sealed-3d1ae9f.txt"),
-    include_str!("golden/sealed-b85ef82.txt"),
-    include_str!("golden/sealed-5d12dc6.txt"),
-    include_str!("golden/sealed-8e7a05d.txt"),
-    include_str!("golden/sealed-2e00695.txt"),
-    include_str!("golden/sealed-40b4e93.txt"),
-    include_str!("golden/sealed-83b3bd1.txt"),
-    include_str!("golden/sealed-1448bb8.txt"),
-    include_str!("golden/sealed-00aabd7.txt"),
-];
+const NAMES: &str = include_str!("golden/names-00aabd7.txt");
+const NOTES: &str = include_str!("golden/notes-00aabd7.txt");
+const SEALED: &str = include_str!("golden/sealed-00aabd7.txt");
 const STORED: &str = include_str!("golden/stored-00aabd7.txt");
 const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
 
@@ -50,7 +38,7 @@ fn about(number: u8) -> About {
         hostname: format!("host-{number}"),
         tcp_port: 4_150,
         http_port: 4_151,
-        version: "0.1.0".to_owned(),
+        version: "0.7.0".to_owned(),
         topology_zone: "zone".to_owned(),
         topology_region: "region".to_owned(),
         draining: true,
@@ -163,7 +151,7 @@ fn legs() -> Vec<Vec<u8>> {
     legs
 }
 
-/// Return what a node of the second release says about what came with it: news, then the legs of an exchange.
+/// Return what a node says in notes: news, then the legs of an exchange.
 fn notes() -> Vec<String> {
     let mut one = mesh(1);
     // Somebody has to be there to hear the news.
@@ -198,12 +186,12 @@ fn notes() -> Vec<String> {
 }
 
 #[test]
-fn what_the_second_release_added_is_written_and_read_unchanged() {
-    assert_eq!(notes(), SECOND.lines().collect::<Vec<_>>());
+fn notes_are_written_and_read_unchanged() {
+    assert_eq!(notes(), NOTES.lines().collect::<Vec<_>>());
     for what in ["datagram", "leg"] {
         let mut mesh = mesh(2);
         let (from, sender) = (peer(1).gossip, peer(1).id);
-        let said = recorded_in(SECOND, what);
+        let said = recorded_in(NOTES, what);
         if what == "leg" {
             mesh.exchange_answer(NOW, sender, &said[0]).unwrap();
             mesh.exchange_end(NOW, sender, &said[2]).unwrap();
@@ -218,7 +206,7 @@ fn what_the_second_release_added_is_written_and_read_unchanged() {
 }
 
 fn recorded(what: &str) -> Vec<Vec<u8>> {
-    recorded_in(FIRST, what)
+    recorded_in(NAMES, what)
 }
 
 fn recorded_in(file: &str, what: &str) -> Vec<Vec<u8>> {
@@ -247,21 +235,15 @@ fn having_heard(recorded: &str) -> Mesh {
 }
 
 #[test]
-fn sealed_datagrams_of_released_versions_are_read() {
-    for mesh in SEALED.map(having_heard) {
-        assert!(mesh.stats(NOW).refused.is_empty(), "{:?}", mesh.stats(NOW).refused);
-        assert!(mesh.stats(NOW).fact_owners >= 2);
-    }
+fn sealed_datagrams_are_read_with_their_policy() {
+    let mut mesh = having_heard(SEALED);
+    assert!(mesh.stats(NOW).refused.is_empty(), "{:?}", mesh.stats(NOW).refused);
+    assert!(mesh.stats(NOW).fact_owners >= 2);
+    assert_eq!(mesh.view(NOW).unwrap().policy("orders/*", "max-attempts").unwrap().value, "5");
 }
 
 #[test]
-fn the_policy_in_the_datagrams_of_the_tenth_release_is_understood() {
-    let view = having_heard(SEALED[8]).view(NOW).unwrap();
-    assert_eq!(view.policy("orders/*", "max-attempts").unwrap().value, "5");
-}
-
-#[test]
-fn the_catalogue_that_the_tenth_release_stored_is_restored() {
+fn the_stored_catalogue_is_restored() {
     let saved = Some(STORED.lines().flat_map(bytes).collect());
     let setup = Setup { peer: peer(2), about: about(2), profile: Profile::Lan, random: [2; 32], saved };
     let view = Mesh::new(setup, NOW).view(NOW).unwrap();
@@ -274,12 +256,11 @@ fn the_catalogue_that_the_tenth_release_stored_is_restored() {
 }
 
 #[test]
-fn the_news_of_the_third_release_is_understood_and_written_unchanged() {
+fn sealed_news_is_understood_and_written_unchanged() {
     let mut sealer = Sealer::new("bruit", &Keyring::new(Secret::new([7; 32])), peer(2).id, 1, 1);
-    let (mut notes, mut down, mut left) = (0, 0, 0);
-    for line in SEALED[2].lines() {
+    let (mut notes, mut left) = (0, 0);
+    for line in SEALED.lines() {
         let mut packet = bytes(line.rsplit_once(' ').unwrap().1);
-        let from = SocketAddr::from(([127, 0, 0, 1], line.split_once(' ').unwrap().0.parse().unwrap()));
         let datagram = Datagram::parse(sealer.open(&mut packet).unwrap().bytes).unwrap();
         assert_ne!(datagram, Datagram::Later);
         let (Datagram::Swim { items, .. } | Datagram::News(items)) = datagram else { continue };
@@ -287,26 +268,20 @@ fn the_news_of_the_third_release_is_understood_and_written_unchanged() {
             let item = Item::parse(written).unwrap();
             assert_eq!(item.to_bytes(), written);
             notes += usize::from(matches!(item, Item::Note(_)));
-            down += usize::from(matches!(item, Item::Down { .. }));
             left += usize::from(matches!(item, Item::Left(_)));
         }
     }
-    assert!(notes > 0 && down > 0 && left > 0, "{notes} {down} {left}");
+    assert!(notes > 0 && left > 0, "{notes} {left}");
 }
 
 #[test]
-fn the_first_release_would_read_what_is_written() {
+fn datagrams_and_exchanges_are_written_unchanged() {
     assert_eq!(datagrams(), recorded("datagram"));
-    // The first release stops reading after its own parts. Behind them are the digest of no notes, and no notes.
-    for (written, recorded) in legs().iter().zip(recorded("leg")) {
-        let (first, later) = written.split_at(recorded.len());
-        assert_eq!(first, recorded);
-        assert!(b"\x01\0\0\0\0\x02\0\0\0\0".starts_with(later) && later.len() >= 5);
-    }
+    assert_eq!(legs(), recorded("leg"));
 }
 
 #[test]
-fn datagrams_of_the_first_release_are_read() {
+fn datagrams_are_read() {
     let mut mesh = mesh(2);
     for datagram in recorded("datagram") {
         let (from, sender) = (peer(1).gossip, peer(1).id);
@@ -327,7 +302,7 @@ fn datagrams_of_the_first_release_are_read() {
 }
 
 #[test]
-fn exchanges_of_the_first_release_are_read() {
+fn exchanges_are_read() {
     let legs = recorded("leg");
     for (number, legs) in [1, 2].into_iter().zip(legs.chunks(3)) {
         // Node 2 takes part in both exchanges and begins the second.

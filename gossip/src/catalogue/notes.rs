@@ -50,7 +50,7 @@ use crate::{
 /// Maximum number of notes. Above it, those that are not in force are dropped: the same ones on every node. Users are refused
 /// more pauses and policies well before, which leaves room for what they change at several nodes at once.
 const NOTES_MAX: usize = 320_000;
-/// Below this many notes, there is room for those that only refine an order.
+/// Below this many notes, there is room for those that no user has asked for.
 const FEW: usize = 8_192;
 
 /// What is lost with a note, least first.
