@@ -298,7 +298,7 @@ impl Catalogue {
 
     /// Continue in a later generation, because peers remember a later life of this node, or of another node at its
     /// address.
-    pub fn raise_generation(&mut self, generation: u64) {
+    pub(crate) fn raise_generation(&mut self, generation: u64) {
         let Some(fact) = self.facts.get_mut(&self.me).filter(|fact| fact.generation < generation) else {
             return;
         };
@@ -423,7 +423,7 @@ impl Catalogue {
 
     /// Return a number that rises whenever the result of [`saved`](Self::saved) changes.
     #[must_use]
-    pub const fn changed_names(&self) -> u64 {
+    pub(crate) const fn changed_names(&self) -> u64 {
         self.changed_names
     }
 

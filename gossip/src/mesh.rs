@@ -382,7 +382,7 @@ impl Mesh {
         let ids = self.roster.ids().filter(|id| *id != self.me.id);
         let entries = ids.filter_map(|id| self.roster.best(id));
         let is_gone = |peer| self.catalogue.is_gone_for_good(peer) || self.is_predecessor(peer);
-        entries.filter(move |entry| self.is_present(entry) || !is_gone(&entry.peer))
+        entries.filter(move |entry| self.counts_as_live(entry) || !is_gone(&entry.peer))
     }
 
     /// Return what to keep on disk for [`Setup::saved`], if that has changed since the last call. These are only the changes, unless
@@ -476,8 +476,8 @@ impl Mesh {
     fn state(&self, entry: &Entry) -> MemberState {
         match entry.state {
             State::Down if entry.left => MemberState::Left,
-            State::Alive if self.is_present(entry) => MemberState::Alive,
-            State::Suspect if self.is_present(entry) => MemberState::Suspect,
+            State::Alive if self.counts_as_live(entry) => MemberState::Alive,
+            State::Suspect if self.counts_as_live(entry) => MemberState::Suspect,
             State::Alive | State::Suspect | State::Down => MemberState::Down,
         }
     }

@@ -55,7 +55,7 @@ impl Mesh {
     }
 
     /// Whether a member counts as running outside of SWIM.
-    pub(super) fn is_present(&self, entry: &Entry) -> bool {
+    pub(super) fn counts_as_live(&self, entry: &Entry) -> bool {
         entry.is_active() && self.turned_away_since(&entry.peer).is_none()
     }
 

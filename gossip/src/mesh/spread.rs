@@ -285,7 +285,7 @@ impl Mesh {
         let generation = match self.roster.best(node) {
             // What the roster has of this node are its earlier lives at other addresses.
             _ if node == self.me.id => self.me.generation,
-            Some(entry) if !self.is_present(entry) => entry.peer.generation,
+            Some(entry) if !self.counts_as_live(entry) => entry.peer.generation,
             _ => return,
         };
         self.leaves_for_good |= node == self.me.id;
