@@ -381,7 +381,7 @@ fn start_upkeep(
     // Not before recovery, which removes unfinished files: the issuer's keys are saved through one.
     if let Some(auth) = &node.auth {
         let clock = node.broker.clock().clone();
-        auth.follow_issuer(move || clock.mesh_wall(), exiting);
+        auth.follow_issuer(move || clock.mesh_ms().0, exiting);
     }
     follow_secrets(node, acceptor, exiting);
     health::supervise(node, exiting);

@@ -9,6 +9,7 @@
 //! - [`TopicName`], [`ChannelName`]: types that hold only valid names.
 //! - [`MessageId`]: 64 bits in memory, 16 hex characters on the wire.
 //! - [`Endpoint`], [`Listening`]: a host and its port, as people write them.
+//! - [`NodeMs`], [`WallMs`], [`MeshMs`]: times by each of a node's clocks.
 //! - [`parse_duration`], [`parse_size`]: `1h30m` and `64KiB`.
 //! - [`human`]: counts, rates, durations and sizes, formatted for people.
 //! - [`decode_text`]: the content of a text file, however it was saved.
@@ -56,6 +57,7 @@ pub mod replication;
 mod shared_map;
 mod size;
 mod text;
+mod time;
 mod tls;
 mod topic_key;
 pub mod trunk;
@@ -70,6 +72,7 @@ pub use quote::go_quote;
 pub use shared_map::SharedMap;
 pub use size::{InvalidSize, parse_size, show_size};
 pub use text::{Encoding, NotText, Utf16, decode_text};
+pub use time::{MeshMs, NodeMs, WallMs};
 pub use tls::TlsSession;
 pub use topic_key::TopicKey;
 

@@ -6,15 +6,7 @@
 //! - **Mesh time** is the wall time of most nodes, and orders the changes to the catalogue. The cluster estimates it from its
 //!   peers. It is kept as an offset from node time, which a step does not move. Within [`TOLERANCE`], wall time stands for it.
 //!
-//! On a healthy host wall and mesh time are equal, so code that mixes them passes most tests. Therefore each clock has a type,
-//! and a conversion is named after what it assumes. Spans belong to no clock, and are plain ms or a [`Duration`].
-//!
-//! ```
-//! bruit_broker::WallMs(2).since(bruit_broker::MeshMs(1).as_wall_assuming_no_skew());
-//! ```
-//! ```compile_fail,E0308
-//! bruit_broker::WallMs(2).since(bruit_broker::MeshMs(1));
-//! ```
+//! Each has a type: [`NodeMs`], [`WallMs`] and [`MeshMs`].
 
 use std::{
     sync::{
@@ -25,8 +17,8 @@ use std::{
 };
 
 use bruit_env::WallClock;
+use bruit_wire::{MeshMs, NodeMs, WallMs};
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 /// How far the clocks must drift apart to count as a step of the wall clock, ms.
@@ -37,43 +29,6 @@ const TOLERANCE: u64 = bruit_policy::Dedupe::CLOCK_TOLERANCE;
 const STEPS_MAX: usize = 16;
 /// Longest delay, ms: 292 years, the most that a setting can allow. Only a file or a peer can name a later time.
 const DELAY_MAX: u64 = i64::MAX as u64 / 1_000_000;
-
-macro_rules! time {
-    ($name:ident, $doc:literal) => {
-        #[doc = $doc]
-        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        pub struct $name(pub u64);
-
-        impl $name {
-            /// The time that is `span_ms` later.
-            pub const fn plus(self, span_ms: u64) -> Self {
-                Self(self.0 + span_ms)
-            }
-
-            /// The ms since an `earlier` time of the same clock. `None` if that is in fact later.
-            pub const fn since(self, earlier: Self) -> Option<u64> {
-                self.0.checked_sub(earlier.0)
-            }
-        }
-    };
-}
-time!(NodeMs, "Node time: ms since the broker's start.");
-time!(WallMs, "Wall time: ms since the epoch, by this host's clock.");
-time!(MeshMs, "Mesh time: ms since the epoch, by the clocks of most nodes.");
-
-impl WallMs {
-    /// The same number as mesh time. It is off by this host's skew.
-    pub const fn as_mesh_assuming_no_skew(self) -> MeshMs {
-        MeshMs(self.0)
-    }
-}
-
-impl MeshMs {
-    /// The same number as wall time. It is off by this host's skew.
-    pub const fn as_wall_assuming_no_skew(self) -> WallMs {
-        WallMs(self.0)
-    }
-}
 
 /// Reads the three clocks. Pure modules get the times as arguments.
 #[derive(Clone)]
@@ -160,9 +115,9 @@ impl Clock {
         if lead > TOLERANCE { lead } else { 0 }
     }
 
-    /// Say what the mesh's time is now, in ms since the epoch, if it has one.
-    pub fn set_mesh_wall(&self, time_ms: Option<u64>) {
-        self.mesh_start.store(time_ms.map_or(u64::MAX, |time| time.saturating_sub(self.now())), Relaxed);
+    /// Say what the mesh's time is now, if it has one.
+    pub fn set_mesh_ms(&self, time_ms: Option<MeshMs>) {
+        self.mesh_start.store(time_ms.map_or(u64::MAX, |time| time.minus(self.now()).0), Relaxed);
     }
 
     /// The mesh's time: the wall clock, unless that is ahead of most others or behind them.
@@ -173,16 +128,6 @@ impl Clock {
             mesh if mesh.abs_diff(wall) > TOLERANCE => MeshMs(mesh),
             _ => WallMs(wall).as_mesh_assuming_no_skew(),
         }
-    }
-
-    /// The mesh's time, in ms since the epoch.
-    pub fn mesh_wall(&self) -> u64 {
-        self.mesh_ms().0
-    }
-
-    /// The time against which one that a client names is measured: [the mesh's](Self::mesh_wall).
-    pub fn wall_for_schedules(&self) -> u64 {
-        self.mesh_wall()
     }
 
     /// How old a message must seem to be certainly `age` ms old. Only wall clocks measure the time before the start, and most

@@ -87,7 +87,7 @@ pub use self::{
         stay::{Place, Stay},
         unfinished::{MessageState, Whereabouts},
     },
-    clock::{Clock, MeshMs, NodeMs, WallMs, millis},
+    clock::{Clock, millis},
     config::{LatencyConfig, Limits, ReplicationConfig, WhenAlone},
     evictions::Evicted,
     gaps::Gaps,

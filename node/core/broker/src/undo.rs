@@ -8,10 +8,9 @@ use std::sync::{Arc, atomic::Ordering};
 use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_journal::ranges::RangeSet;
 use bruit_policy::Policies;
-use bruit_wire::nsq::MessageView;
+use bruit_wire::{NodeMs, WallMs, nsq::MessageView};
 use serde::{Deserialize, Serialize};
 
-use crate::clock::{NodeMs, WallMs};
 use crate::{channel::Channel, registry::Broker, topic::Topic};
 
 /// A moment in the past, by both clocks of this node. Only the wall time is stored, since node time ends with the process.

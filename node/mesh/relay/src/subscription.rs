@@ -89,7 +89,7 @@ impl Relays {
         let was_deleted = || self.mesh.view().channel_was_deleted(topic_name.as_str(), channel_name.as_str());
         let bookmark = bookmark.filter(|_| channel_name.is_ephemeral() && !was_deleted());
         let now = Instant::now();
-        let history = bookmark.map(|it| History::from_bookmark(it, now, self.broker.clock().mesh_wall()));
+        let history = bookmark.map(|it| History::from_bookmark(it, now, self.broker.clock().mesh_ms().0));
 
         // An ephemeral channel may be disappearing just now; the second attempt creates it again.
         for _ in 0..2 {
@@ -154,7 +154,7 @@ impl Subscription {
     pub fn bookmark(&self) -> Option<Bookmark> {
         let history = self.feed.as_ref()?.history.as_ref()?;
         let own = (self.relays.mesh.node_id(), &self.channel.consumed());
-        Some(history.lock().bookmark(own, Instant::now(), self.relays.broker.clock().mesh_wall()))
+        Some(history.lock().bookmark(own, Instant::now(), self.relays.broker.clock().mesh_ms().0))
     }
 
     /// How many messages an `#ephemeral` channel is known to have missed so far.

@@ -43,7 +43,7 @@ impl Topic {
         if self.key.is_replica() {
             return match self.noted_end(millis(age)) {
                 Some(end) => end,
-                None => self.first_since(clock.mesh_wall().saturating_sub(millis(age))).await,
+                None => self.first_since(clock.mesh_ms().0.saturating_sub(millis(age))).await,
             };
         }
 

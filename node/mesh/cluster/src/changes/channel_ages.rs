@@ -5,9 +5,8 @@
 
 use std::{collections::BTreeMap, io, time::Duration};
 
-use bruit_broker::NodeMs;
 use bruit_gossip::{BoundaryId, NodeId};
-use bruit_wire::peer::Purpose;
+use bruit_wire::{NodeMs, peer::Purpose};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
@@ -34,7 +33,7 @@ pub(crate) struct ToldAge {
 impl ToldAge {
     /// What it is by now, at most.
     pub(crate) fn now_ms(self, core: &Core) -> u64 {
-        let waited_ms = core.broker.clock().node_ms().since(self.since_ms).unwrap_or(0);
+        let waited_ms = core.broker.clock().node_ms().since(self.since_ms);
         self.age_ms.saturating_add(self.age_ms / DRIFT + waited_ms + ROUNDING_MS)
     }
 }

@@ -5,8 +5,9 @@
 
 use std::{collections::BTreeMap, io};
 
-use bruit_broker::{DropPolicy, MeshMs, WallMs, is_route, millis, plain_key};
+use bruit_broker::{DropPolicy, is_route, millis, plain_key};
 use bruit_gossip::{Mesh, Now, Policy, View};
+use bruit_wire::{MeshMs, WallMs};
 use parking_lot::Mutex;
 
 use super::{
@@ -40,7 +41,7 @@ impl NextView<'_> {
             LastContact::Ago(age_ms) => age_ms,
         };
         // `None` if the stamp lies in the future, as all stamps do for a while after one fast clock.
-        let by_stamp = self.mesh_ms.plus(CLOCKS_APART_MS).since(stamp);
+        let by_stamp = self.mesh_ms.plus(CLOCKS_APART_MS).checked_since(stamp);
 
         // The change is older than the last contact if its author was no member then, so the stamp may raise the bound.
         // It must not lower the bound, because the author's clock may have been fast.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bruit_broker::{Policies, Policy, WallMs, is_route, is_source};
+use bruit_broker::{Policies, Policy, is_route, is_source};
+use bruit_wire::WallMs;
 
 use super::{
     Changes,

@@ -17,9 +17,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{MeshMs, Moment, Policies, Policy, WallMs};
+use bruit_broker::{Moment, Policies, Policy};
 use bruit_gossip::View;
-use bruit_wire::TopicName;
+use bruit_wire::{MeshMs, TopicName, WallMs};
 use serde::{Deserialize, Serialize};
 
 use crate::membership::lateness::CLOCKS_APART_MS;

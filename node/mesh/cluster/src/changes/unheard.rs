@@ -4,8 +4,9 @@
 
 use std::{collections::BTreeMap, mem::take, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use bruit_broker::{Keep, WallMs, millis};
+use bruit_broker::{Keep, millis};
 use bruit_gossip::{FORGET_AFTER_MAX, MemberState, NodeId, Now, REMEMBERED, Seniority, View};
+use bruit_wire::WallMs;
 
 use super::{
     Changes,
@@ -119,7 +120,7 @@ impl Contact {
         let others = out_of_reach.into_iter().filter(|node| is_seeking || *node != core.id());
         core.broker.note_out_of_reach(others.map(NodeId::bits).collect(), PARTED);
         let last = |age_ms: u64| Keep { age: Some(age_ms + UNNOTICED_MS), bytes: None };
-        let since = |from| last(WallMs(now.wall_ms).since(from).unwrap_or(0));
+        let since = |from| last(WallMs(now.wall_ms).since(from));
         let [for_routes, for_drops] = changes.late_lists().map(|list| list.lock().owed_from_ms().map(since));
         let silent_ms = self.review_silence(core, &away, now, is_deaf);
         *changes.partition.lock() = silent_ms.and_then(|ms| self.review_partition(core, &view, now, ms));

@@ -7,8 +7,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{MeshMs, millis};
+use bruit_broker::millis;
 use bruit_gossip::{NodeId, REMEMBERED};
+use bruit_wire::MeshMs;
 use serde::{Deserialize, Serialize};
 
 use super::policy_changes::PolicyName;

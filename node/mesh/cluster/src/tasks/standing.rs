@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use bruit_broker::{PolicyTrust, millis};
 use bruit_env::exit::Exiting;
 use bruit_gossip::{MemberState, MeshTime, NodeId, Peer, REMEMBERED, View};
-use bruit_wire::peer::Purpose;
+use bruit_wire::{MeshMs, peer::Purpose};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -168,7 +168,7 @@ async fn beat(membership: Arc<Membership>, lease: Arc<Mutex<Lease>>) {
 fn notice_lag(core: &Core, latest: Agreement) {
     let clock = core.broker.clock();
     let right_ms = if clock.is_compared() {
-        clock.mesh_wall()
+        clock.mesh_ms().0
     } else if core.broker.is_unsure() {
         latest.time_ms(core.now())
     } else {
@@ -249,7 +249,7 @@ impl Inquiry {
         let peers = Vec::from_iter(self.witnesses.iter().copied().chain(self.slowest));
         self.agreement = Agreement::revised(self.agreement, majority_ms, &peers, now);
         let time_ms = self.agreement.map(|it| it.time_ms(now));
-        core.broker.clock().set_mesh_wall(time_ms);
+        core.broker.clock().set_mesh_ms(time_ms.map(MeshMs));
 
         // Where there is a majority, a peer corrects its clock by that.
         let is_far =

@@ -49,7 +49,7 @@ pub(crate) async fn publish(call: Call) -> Result<axum::response::Response, Type
     let mut entries = batch::parse(&body).map_err(|why| {
         ApiError::invalid(why).typed(Refusal { index: batch::first_invalid(&body), ..Code::Invalid.into() })
     })?;
-    let now_ms = state.broker.clock().wall_for_schedules();
+    let now_ms = state.broker.clock().mesh_ms().0;
     let count = entries.len();
     if call.is_check_only() {
         let dues = admit(&call, &topic, &mut entries, |delay, at| due(delay, at, limits, now_ms))?;

@@ -129,7 +129,7 @@ pub(crate) async fn publish_with_headers(call: Call) -> Result<Response, TypedEr
     }
     let publisher = state.front.queues.publisher(&topic).await;
     // Only now, or the time that the body and the waits have taken would be added to `at`.
-    let now_ms = state.broker.clock().wall_for_schedules();
+    let now_ms = state.broker.clock().mesh_ms().0;
     if call.is_check_only() {
         let due = due(delay.as_deref(), at.as_deref(), limits, now_ms)?;
         return Ok(Checked::new(&topic, [(content, due)]).with_response(reply::json(&Published::default())));

@@ -291,7 +291,7 @@ async fn first_by_estimate(core: &Core, log: &Topic, name: &Name, creation: Boun
     // Applications create their channels at every start. One that exists must not get days of history for a slow clock.
     let by_stamp = match begun(log, name) {
         Some(_) => 0,
-        None => core.broker.clock().mesh_wall().saturating_sub(creation.stamped_ms()),
+        None => core.broker.clock().mesh_ms().0.saturating_sub(creation.stamped_ms()),
     };
     first_of_last(core, log, NEW_FOR_MS + by_stamp).await
 }
