@@ -71,7 +71,7 @@ pub use name::{ChannelName, InvalidName, TopicName, is_valid_name};
 pub use quote::go_quote;
 pub use shared_map::SharedMap;
 pub use size::{InvalidSize, parse_size, show_size};
-pub use text::{Encoding, NotText, Utf16, decode_text};
+pub use text::{NotText, decode_text};
 pub use time::{MeshMs, NodeMs, WallMs};
 pub use tls::TlsSession;
 pub use topic_key::TopicKey;

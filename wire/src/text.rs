@@ -1,6 +1,8 @@
 //! Text files as people's programs save them: in UTF-8 with or without a byte-order mark, or in UTF-16 with one, and
 //! with the line ends of Windows, Unix or the old Mac OS.
 
+use encoding_rs::{DecoderResult, UTF_8};
+
 /// Why the content of a file is not text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} has the byte 0x{byte:02X}, which is not text in UTF-8: save the file as UTF-8")]
@@ -11,124 +13,30 @@ pub struct NotText {
     pub byte: u8,
 }
 
-/// How a text is encoded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Encoding {
-    /// As on Unix.
-    Utf8,
-    /// As Windows programs write what they call Unicode.
-    Utf16 {
-        /// Whether the high byte comes first.
-        big_endian: bool,
-    },
-}
-
-impl Encoding {
-    /// The encoding of a text that begins with `start`, and the length of its byte-order mark. `None` if that takes
-    /// more bytes to tell, unless these are all.
-    #[must_use]
-    pub fn detect(start: &[u8]) -> Option<(Self, usize)> {
-        match start {
-            [0xef, 0xbb, 0xbf, ..] => Some((Self::Utf8, 3)),
-            [0xff, 0xfe, ..] => Some((Self::Utf16 { big_endian: false }, 2)),
-            [0xfe, 0xff, ..] => Some((Self::Utf16 { big_endian: true }, 2)),
-            [] | [0xef | 0xff | 0xfe] | [0xef, 0xbb] => None,
-            _ => Some((Self::Utf8, 0)),
-        }
-    }
-}
-
 /// Decode the content of a text file. All lines of the result end in `\n`, and none begins with a byte-order mark, as
 /// those of joined files do.
 ///
 /// # Errors
 /// The content is not text, or in an encoding that only a guess could tell, such as Windows-1252.
 pub fn decode_text(content: &[u8]) -> Result<String, NotText> {
-    let (encoding, mark) = Encoding::detect(content).unwrap_or((Encoding::Utf8, 0));
-    let content = content.get(mark..).unwrap_or_default();
-    let text = match encoding {
-        Encoding::Utf8 => match std::str::from_utf8(content) {
-            Ok(text) => text.to_owned(),
-            Err(error) => return Err(not_text(content, error.valid_up_to())),
-        },
-        Encoding::Utf16 { big_endian } => {
-            let (mut decoder, mut text) = (Utf16::new(big_endian), String::new());
-            decoder.decode(content, &mut text)?;
-            decoder.finish()?;
-            text
-        }
-    };
-    match text.find('\0') {
+    // A byte-order mark overrides the decoder's encoding.
+    let mut decoder = UTF_8.new_decoder();
+    let room = decoder.max_utf8_buffer_length_without_replacement(content.len());
+    let mut text = String::with_capacity(room.unwrap_or_default());
+    let (outcome, read) = decoder.decode_to_string_without_replacement(content, &mut text, true);
+    if text.contains(['\r', '\u{feff}']) {
+        text = text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n");
+    }
+
+    let not_text = |before: &str, byte| NotText { line: before.matches('\n').count() + 1, byte };
+    if let DecoderResult::Malformed(len, beyond) = outcome {
+        let at = read.saturating_sub(usize::from(len + beyond));
+        return Err(not_text(&text, content.get(at).copied().unwrap_or_default()));
+    }
+    match text.split_once('\0') {
         // UTF-16 without a mark, or no text at all.
-        Some(at) => Err(not_text(text.as_bytes(), at)),
-        None if text.contains(['\r', '\u{feff}']) => {
-            Ok(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))
-        }
+        Some((before, _)) => Err(not_text(before, 0)),
         None => Ok(text),
-    }
-}
-
-fn not_text(content: &[u8], at: usize) -> NotText {
-    let line = content.iter().take(at).filter(|byte| **byte == b'\n').count() + 1;
-    NotText { line, byte: content.get(at).copied().unwrap_or_default() }
-}
-
-/// Decodes UTF-16 that comes in pieces, which may end anywhere.
-#[derive(Debug)]
-pub struct Utf16 {
-    big_endian: bool,
-    /// The line of the next character.
-    line: usize,
-    /// The first byte of a pair whose second one has not come yet.
-    odd: Option<u8>,
-    /// The first unit of a character whose second one has not come yet.
-    high: Option<u16>,
-}
-
-impl Utf16 {
-    /// A decoder for what follows the byte-order mark.
-    #[must_use]
-    pub const fn new(big_endian: bool) -> Self {
-        Self { big_endian, line: 1, odd: None, high: None }
-    }
-
-    /// Append the text in `bytes` to `text`.
-    ///
-    /// # Errors
-    /// These bytes are not UTF-16. What came before is in `text`.
-    pub fn decode(&mut self, bytes: &[u8], text: &mut String) -> Result<(), NotText> {
-        for byte in bytes {
-            let Some(first) = self.odd.take() else {
-                self.odd = Some(*byte);
-                continue;
-            };
-            let pair = [first, *byte];
-            let unit = if self.big_endian { u16::from_be_bytes(pair) } else { u16::from_le_bytes(pair) };
-            let units = self.high.take().into_iter().chain([unit]);
-            match char::decode_utf16(units).next() {
-                Some(Ok(character)) => {
-                    self.line += usize::from(character == '\n');
-                    text.push(character);
-                }
-                // The first of two.
-                Some(Err(error)) if error.unpaired_surrogate() == unit && unit < 0xdc00 => {
-                    self.high = Some(unit)
-                }
-                _ => return Err(NotText { line: self.line, byte: first }),
-            }
-        }
-        Ok(())
-    }
-
-    /// End the text.
-    ///
-    /// # Errors
-    /// It ends within a character.
-    pub fn finish(&self) -> Result<(), NotText> {
-        let high =
-            self.high.map(|unit| if self.big_endian { unit.to_be_bytes() } else { unit.to_le_bytes() });
-        let rest = high.map(|[byte, _]| byte).or(self.odd);
-        rest.map_or(Ok(()), |byte| Err(NotText { line: self.line, byte }))
     }
 }
 
@@ -163,11 +71,14 @@ mod tests {
     fn what_is_no_text_is_refused_with_its_line_and_byte() {
         for (content, line, byte) in [
             (&b"a\nb\nK\xf6ln\n"[..], 3, 0xf6),
+            (b"a\rb\r\nK\xf6ln\r", 3, 0xf6),
+            (b"\xef\xbb\xbfa\n\xf6", 2, 0xf6),
+            (b"\xef\xbba", 1, 0xef),
             (b"a\0\n\0", 1, 0),
             (b"\xff", 1, 0xff),
             (b"\xff\xfea\0\n\0b", 2, b'b'),
             (b"\xff\xfea\0\n\0\x3d\xd8", 2, 0x3d),
-            (b"\xff\xfea\0\n\0\x3d\xd8b\0", 2, b'b'),
+            (b"\xff\xfea\0\n\0\x3d\xd8b\0", 2, 0x3d),
             (b"\xfe\xff\xdc\x00", 1, 0xdc),
         ] {
             assert_eq!(decode_text(content), Err(NotText { line, byte }), "{content:?}");
@@ -180,15 +91,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn utf16_is_decoded_wherever_it_is_torn(text in "\\PC{0,20}", big in any::<bool>(), step in 1_usize..9) {
-            let content = utf16(&text, big);
-            prop_assert_eq!(Encoding::detect(&content), Some((Encoding::Utf16 { big_endian: big }, 2)));
-            let (mut decoder, mut decoded) = (Utf16::new(big), String::new());
-            for piece in content[2..].chunks(step) {
-                decoder.decode(piece, &mut decoded).unwrap();
-            }
-            prop_assert_eq!(decoder.finish(), Ok(()));
-            prop_assert_eq!(decoded, text);
+        fn any_text_in_utf16_is_decoded(text in "\\PC{0,20}", big in any::<bool>()) {
+            prop_assert_eq!(decode_text(&utf16(&text, big)), Ok(text));
         }
 
         #[test]

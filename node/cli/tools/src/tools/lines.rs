@@ -1,17 +1,15 @@
 //! The lines of a file or of standard input, in chunks and numbered as in an editor; or messages that are given one
 //! by one.
 
-mod decoded;
-
 use std::{
-    io::{self, Read},
+    io::{self, BufRead, BufReader, Read},
     ops::Range,
 };
 
-use bruit_wire::{Encoding, NotText};
+use bruit_wire::NotText;
+use encoding_rs::Encoding;
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use tokio::sync::mpsc;
-
-use self::decoded::Decoded;
 
 /// Bytes to read at a time.
 const READ_SIZE: usize = 256 << 10;
@@ -30,7 +28,7 @@ pub(crate) struct Chunk {
     /// Whether a line ended in `\r\n`, and lost the `\r`.
     pub(crate) was_stripped: bool,
     /// How the text is encoded, if it began with a byte-order mark, which is left out.
-    pub(crate) mark: Option<Encoding>,
+    pub(crate) mark: Option<&'static Encoding>,
     /// The first line that should be text and is not, with its byte.
     pub(crate) foreign: Option<NotText>,
     /// Whether a later line began with a byte-order mark, as in joined files, and lost it.
@@ -127,7 +125,11 @@ impl Chunk {
 /// Read `source` to its end and send its lines; the last one needs no delimiter. This blocks, and needs its own
 /// thread. It ends early if the receiver is gone.
 pub(crate) fn read(source: impl Read, format: Format, chunks: &mpsc::Sender<io::Result<Chunk>>) {
-    let mut source = if format.is_text { Decoded::new(source) } else { Decoded::verbatim(source) };
+    let opened = if format.is_text { decoded(source) } else { Ok((Box::new(source) as _, None)) };
+    let (mut source, mark) = match opened {
+        Ok(opened) => opened,
+        Err(error) => return drop(chunks.blocking_send(Err(error))),
+    };
     let mut splitter = Splitter { format, number: 0, carry: Vec::new() };
     loop {
         let outcome = splitter.next(&mut source).transpose();
@@ -135,7 +137,7 @@ pub(crate) fn read(source: impl Read, format: Format, chunks: &mpsc::Sender<io::
         if let Ok(chunk) = &mut outcome
             && format.is_text
         {
-            chunk.mark = source.mark;
+            chunk.mark = mark;
             chunk.foreign = chunk.find_foreign();
             chunk.odd = chunk.find_odd();
         }
@@ -144,6 +146,21 @@ pub(crate) fn read(source: impl Read, format: Format, chunks: &mpsc::Sender<io::
             return;
         }
     }
+}
+
+/// Drop the byte-order mark of `source`, and convert UTF-16 to UTF-8. Also return the encoding that the mark names.
+fn decoded<'a>(source: impl Read + 'a) -> io::Result<(Box<dyn Read + 'a>, Option<&'static Encoding>)> {
+    // The decoder waits for three bytes, which would hold back a shorter first line on a pipe. So it gets only marked texts.
+    let (mut source, mut start) = (BufReader::with_capacity(READ_SIZE, source), Vec::new());
+    source.by_ref().take(MARK.len() as u64).read_until(b'\n', &mut start)?;
+    start.extend_from_slice(source.buffer());
+    let mark = Encoding::for_bom(&start);
+    let whole = io::Cursor::new(start).chain(source.into_inner());
+    let Some((encoding, _)) = mark else { return Ok((Box::new(whole), None)) };
+
+    let mut decoder = DecodeReaderBytesBuilder::new();
+    let text = decoder.utf8_passthru(true).strip_bom(true).build_with_buffer(whole, vec![0; READ_SIZE])?;
+    Ok((Box::new(text), Some(encoding)))
 }
 
 struct Splitter {
@@ -291,11 +308,42 @@ mod tests {
             }
         }
         assert_eq!(formatted("\u{feff}a".as_bytes(), 2, PLAIN), [(1, "\u{feff}a".to_owned())]);
-        let (sender, mut receiver) = mpsc::channel(2);
-        read(&b"\xff\xfea\0\n\0b"[..], text, &sender);
-        assert_eq!(receiver.blocking_recv().unwrap().unwrap().remove(1), 1);
-        let error = receiver.blocking_recv().unwrap().unwrap_err().to_string();
-        assert!(error.starts_with("line 2 has the byte 0x62"), "{error}");
+        assert_eq!(formatted(b"\xfe\xff\0a", 1, text), [(1, "a".to_owned())]);
+        assert_eq!(formatted(b"\xff\xfe", 1, text), []);
+    }
+
+    #[test]
+    fn broken_utf16_is_replaced() {
+        let lines = formatted(b"\xff\xfea\0\x3d\xd8\n\0b", 100, Format { is_text: true, ..PLAIN });
+        assert_eq!(lines, [(1, "a\u{fffd}".to_owned()), (2, "\u{fffd}".to_owned())]);
+    }
+
+    #[test]
+    fn a_line_is_sent_before_anything_more_is_read() {
+        /// Stands for a pipe on which nothing more has arrived.
+        struct Silent;
+
+        impl Read for Silent {
+            fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+                Err(io::ErrorKind::WouldBlock.into())
+            }
+        }
+
+        for (arrived, line) in [
+            (&b"a\n"[..], &b"a"[..]),
+            (b"ab\n", b"ab"),
+            (b"\xff\n", b"\xff"),
+            (b"\xef\xbb\n", b"\xef\xbb"),
+            (b"\xef\xbb\xbf\xf6\n", b"\xf6"),
+            (b"\xff\xfea\0\n\0", b"a"),
+        ] {
+            for step in [1, 100] {
+                let (sender, mut receiver) = mpsc::channel(2);
+                read(Dribble(arrived, step).chain(Silent), Format { is_text: true, ..PLAIN }, &sender);
+                let chunk = receiver.blocking_recv().unwrap().unwrap();
+                assert_eq!(Vec::from_iter(chunk.peek(2, 100)), [line], "{arrived:?}");
+            }
+        }
     }
 
     #[test]

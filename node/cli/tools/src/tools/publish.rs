@@ -16,12 +16,13 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use bruit_wire::{
-    Encoding, TopicName,
+    TopicName,
     nsq::{self, Content, HeaderBlock},
     parse_duration,
     refusal::{Code, Refusal},
 };
 use clap::Args;
+use encoding_rs::UTF_8;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::{select, sync::mpsc, time::Instant};
 
@@ -152,7 +153,7 @@ pub async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
     let client = introduction.connect(&address).await.map_err(|error| name_permission(error, topic))?;
     if !args.headers.is_empty() && !client.has_headers {
         bail!(
-            "the node at {address} is an nsqd or an earlier release, and would lose the headers: upgrade it, or leave out -H"
+            "the node at {address} is an nsqd, and would lose the headers: name a node of bruit, or leave out -H"
         );
     }
     let (name, size, chunks) = (input.name.clone(), input.size, input.read(args.format()));
@@ -315,12 +316,10 @@ impl Publisher {
         let source = self.source.as_deref().unwrap_or_default();
         let keeps = "; --delimiter $'\\n' keeps every byte";
         match self.chunk.mark {
-            Some(Encoding::Utf16 { .. }) => {
-                remark!("bruit: {source} is in UTF-16; its messages are in UTF-8")
-            }
-            Some(Encoding::Utf8) => {
+            Some(encoding) if encoding == UTF_8 => {
                 remark!("bruit: {source} begins with a byte-order mark, which is left out{keeps}")
             }
+            Some(_) => remark!("bruit: {source} is in UTF-16; its messages are in UTF-8"),
             None => {}
         }
         if self.chunk.was_joined {
