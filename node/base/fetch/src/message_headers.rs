@@ -8,13 +8,13 @@ pub mod batch;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bruit_wire::nsq::{HeaderBlock, Headers};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
 const PREFIX: &str = "bruit-header-";
 /// For a value that HTTP cannot carry.
 const BASE64_PREFIX: &str = "bruit-base64-";
 const CLOUD_EVENT_PREFIX: &str = "ce-";
-/// These were not always kept, so they must not become a reason to refuse a request. The same name with a prefix comes first.
+/// Clients send these for ends of their own, so they must not become a reason to refuse a request. The same name with a prefix comes first.
 ///
 /// HTTP clients send the first with a request that they may repeat, so it suits the policy `dedupe`. It is pushed with the prefix.
 const OPTIONAL: [&str; 2] = [IDEMPOTENCY_KEY, CONTENT_ENCODING];
@@ -111,9 +111,7 @@ pub fn to_http(headers: Headers<'_>, request: &mut HeaderMap) {
 /// An attribute as the HTTP binding of CloudEvents wants it. Not every SDK sends it so. Escapes that it has already are kept.
 fn percent_encoded(value: &[u8]) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"');
-    // Python and Node.js write headers in Latin-1.
-    let latin1 = |_| value.iter().copied().map(char::from).collect();
-    utf8_percent_encode(&str::from_utf8(value).map_or_else(latin1, str::to_owned), ESCAPED).to_string()
+    percent_encode(value, ESCAPED).to_string()
 }
 
 #[cfg(test)]
@@ -160,11 +158,13 @@ mod tests {
 
     #[test]
     fn an_attribute_beyond_ascii_keeps_its_name_and_is_escaped() {
-        for value in ["größe 1%25".as_bytes(), b"gr\xf6\xdfe 1%25"] {
+        for (value, escaped) in
+            [("größe 1%25".as_bytes(), "gr%C3%B6%C3%9Fe%201%25"), (b"gr\xf6\xdfe 1%25", "gr%F6%DFe%201%25")]
+        {
             let (mut block, mut request) = (HeaderBlock::default(), HeaderMap::new());
             block.add("ce-subject", value).unwrap();
             to_http(block.headers(), &mut request);
-            assert_eq!(request["ce-subject"], "gr%C3%B6%C3%9Fe%201%25");
+            assert_eq!(request["ce-subject"], escaped);
         }
     }
 
