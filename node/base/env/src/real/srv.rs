@@ -1,4 +1,7 @@
 //! SRV records, which the C library's `getaddrinfo` does not look up.
+//!
+//! `hickory-resolver` would replace this file, but even with its fewest features it adds 43 crates and 41 s of CPU to a cold
+//! development build of about 300 s.
 
 use std::{
     collections::VecDeque,
