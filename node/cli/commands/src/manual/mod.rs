@@ -80,18 +80,10 @@ fn section_named(words: &str) -> Option<String> {
     })
 }
 
-/// The same for a heading of an earlier release.
-fn section_formerly_named(words: &str) -> Option<String> {
-    let letters = |name: &str| vocabulary::words(name).concat();
-    let wanted = letters(&words.replacen(".md#", "#", 1));
-    let (_, now) = pages::FORMER_SECTIONS.iter().find(|(former, _)| wanted.starts_with(&letters(former)))?;
-    section_named(now)
-}
-
 /// Show the page or section that some words name, or list the sections that match them best.
 fn find(words: &str) -> anyhow::Result<ExitCode> {
     let page = search::page_about(words).map(|page| page.text.to_owned());
-    if let Some(text) = page.or_else(|| section_named(words)).or_else(|| section_formerly_named(words)) {
+    if let Some(text) = page.or_else(|| section_named(words)) {
         return show(&text);
     }
     let Found { hits, unknown } = search::search(&Index::new(), words);
@@ -248,16 +240,6 @@ mod tests {
             let text = section_named(command.strip_prefix("bruit help ").unwrap());
             assert!(text.is_some_and(|text| text.starts_with(section.text)), "{command}");
         }
-    }
-
-    #[test]
-    fn former_headings_are_still_known() {
-        for (former, _) in pages::FORMER_SECTIONS {
-            assert!(section_formerly_named(former).is_some(), "{former}");
-        }
-        let text = section_formerly_named("upgrading Losses in 0.3.0: deduplication").unwrap();
-        assert!(text.starts_with("### Message loss fixed in 0.4.0\n"), "{text}");
-        assert_eq!(section_formerly_named("upgrading without losses"), None);
     }
 
     #[test]

@@ -99,46 +99,9 @@ pub(super) const PAGES: &[Page] = pages![
     "security-reference",
 ];
 
-/// The pages of earlier releases, each with the one that has its text now.
-const FORMER_NAMES: [(&str, &str); 11] = [
-    ("alerts", "metrics"),
-    ("copies", "replication"),
-    ("durability", "replication"),
-    ("homes", "ordering"),
-    ("monitoring", "event-log"),
-    ("priorities", "rate-limits"),
-    ("retiring", "operating"),
-    ("routing", "ordering"),
-    ("service-meshes", "kubernetes"),
-    ("testing", "chaos"),
-    ("throttling", "rate-limits"),
-];
-
-/// How sections of earlier releases began that have another heading now, each with the one that has its text.
-pub(super) const FORMER_SECTIONS: &[(&str, &str)] = &[
-    ("kubernetes#http2-and-the-proxy", "kubernetes-reference#rules-on-paths-and-gateways"),
-    ("replication#thin-lines", "replication-reference#slow-links"),
-    ("sidecars#run-a-member", "sidecars#run-a-node-as-a-sidecar"),
-    ("simulating#regions-and-thin-lines", "simulating#regions-and-slow-links"),
-    ("upgrading#020", "changelog#changed-in-020"),
-    ("upgrading#030", "changelog#changed-in-030"),
-    ("upgrading#040", "changelog#changed-in-040"),
-    ("upgrading#050", "changelog#changed-in-050"),
-    ("upgrading#losses-in-010", "changelog#message-loss-fixed-in-020"),
-    ("upgrading#losses-in-020", "changelog#message-loss-fixed-in-030"),
-    ("upgrading#losses-in-030", "changelog#message-loss-fixed-in-040"),
-    ("upgrading#losses-in-040", "changelog#message-loss-fixed-in-050"),
-    ("upgrading#replication-and-networks", "changelog#replication-and-networks-nodes-before-050"),
-    ("upgrading#what-changes-with-020", "changelog#changed-in-020"),
-    ("upgrading#what-changes-with-030", "changelog#changed-in-030"),
-    ("upgrading#what-changes-with-040", "changelog#changed-in-040"),
-    ("upgrading#what-changes-with-050", "changelog#changed-in-050"),
-];
-
 pub(super) fn page_named(name: &str) -> Option<&'static Page> {
     // As links have it, which a pipe gets unchanged.
     let name = linked_name(name).unwrap_or(name);
-    let name = FORMER_NAMES.iter().find(|(former, _)| *former == name).map_or(name, |(_, now)| now);
     PAGES.iter().find(|page| page.name == name)
 }
 
@@ -192,12 +155,5 @@ mod tests {
     fn the_index_lists_every_page() {
         let listed = Vec::from_iter(INDEX.lines().filter_map(entry).map(|(name, _)| name));
         assert_eq!(listed, Vec::from_iter(PAGES.iter().map(|page| page.name)));
-    }
-
-    #[test]
-    fn former_names_of_pages_are_still_known() {
-        for (former, now) in FORMER_NAMES {
-            assert_eq!(page_named(former).map(|page| page.name), Some(now));
-        }
     }
 }

@@ -156,7 +156,7 @@ fn is_history(section: &Section) -> bool {
     section.page.name == CHANGELOG.name || names_a_release(section.heading)
 }
 
-/// Whether a text has a version such as `0.5.0` or `v0.5`.
+/// Whether a text has a version such as `1.2.3` or `v1.2`.
 fn names_a_release(text: &str) -> bool {
     let numbers =
         text.split(|c: char| !c.is_ascii_digit() && c != '.').map(|number| number.trim_end_matches('.'));
@@ -368,7 +368,7 @@ mod tests {
                 Vec::from_iter(search(&index, question).hits.iter().map(|hit| is_history(&hit.section)));
             assert!(!history[0] && history.is_sorted(), "{question}: {history:?}");
         }
-        for question in ["what is new in 0.5.0?", "message loss fixed in v0.4", "changelog partition"] {
+        for question in ["what is new in 0.8.0?", "message loss fixed in v0.8", "changelog partition"] {
             assert_eq!(pages(&index, question)[0], "changelog", "{question}");
         }
     }
