@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bruit_wire::nsq::{Content, HeaderBlock};
 use serde::{
     Deserialize, Deserializer,
-    de::{Error as _, IgnoredAny, SeqAccess, Visitor},
+    de::{Error as _, SeqAccess, Visitor},
 };
 use serde_json::value::RawValue;
 
@@ -22,11 +22,20 @@ pub struct Entry {
     pub at: Option<String>,
 }
 
+/// Why a batch is refused.
+#[derive(Debug)]
+pub struct Invalid {
+    /// A sentence that says what to write.
+    pub why: String,
+    /// The message that is at fault, from 0. `None` if the batch is malformed as a whole.
+    pub index: Option<usize>,
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object")]
-struct Batch {
-    #[serde(deserialize_with = "entries")]
-    messages: Vec<Entry>,
+struct Batch<'a> {
+    #[serde(borrow, deserialize_with = "limited")]
+    messages: Vec<Written<'a>>,
 }
 
 #[derive(Deserialize)]
@@ -43,58 +52,38 @@ struct Written<'a> {
 }
 
 /// # Errors
-/// A sentence that says what to write.
-pub fn parse(json: &[u8]) -> Result<Vec<Entry>, String> {
-    let json = without_mark(json);
+/// The batch is malformed, or one of its messages is.
+pub fn read(json: &[u8]) -> Result<Vec<Entry>, Invalid> {
     // The parser's error may quote a whole body.
-    let explain = |why: serde_json::Error| {
-        format!(r#"{:.300}; a batch is {{"messages":[{{"body":"text"}}]}}"#, why.to_string())
+    let invalid = |why: String, index| Invalid {
+        why: format!(r#"{why:.300}; a batch is {{"messages":[{{"body":"text"}}]}}"#),
+        index,
     };
-    serde_json::from_slice(json).map(|Batch { messages }| messages).map_err(explain)
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    let Batch { messages } = serde_json::from_slice(json).map_err(|why| invalid(why.to_string(), None))?;
+    let decode = |(index, written): (usize, Written<'_>)| {
+        written.decode().map_err(|why| invalid(format!("message {}: {why}", index + 1), Some(index)))
+    };
+    messages.into_iter().enumerate().map(decode).collect()
 }
 
-/// The index of the message for which [`parse`] has failed, unless the batch is malformed as a whole.
+/// # Errors
+/// The sentence of [`read`].
+pub fn parse(json: &[u8]) -> Result<Vec<Entry>, String> {
+    read(json).map_err(|invalid| invalid.why)
+}
+
+/// The index of [`read`].
 pub fn first_invalid(json: &[u8]) -> Option<usize> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Outline<'a> {
-        #[serde(borrow)]
-        messages: &'a RawValue,
-    }
-    struct Search;
-
-    impl<'de> Visitor<'de> for Search {
-        type Value = Option<usize>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a list")
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
-            for index in 0..MESSAGES_MAX {
-                let Some(written) = list.next_element::<Written<'de>>()? else { break };
-                if written.decode().is_err() {
-                    while list.next_element::<IgnoredAny>()?.is_some() {}
-                    return Ok(Some(index));
-                }
-            }
-            Ok(None)
-        }
-    }
-    let Outline { messages } = serde_json::from_slice(without_mark(json)).ok()?;
-    serde_json::Deserializer::from_str(messages.get()).deserialize_seq(Search).ok()?
-}
-
-fn without_mark(json: &[u8]) -> &[u8] {
-    json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json)
+    read(json).err()?.index
 }
 
 /// Read the list, and stop at its limit: an entry takes far more memory than `{}`.
-fn entries<'de, D: Deserializer<'de>>(json: D) -> Result<Vec<Entry>, D::Error> {
+fn limited<'de, D: Deserializer<'de>>(json: D) -> Result<Vec<Written<'de>>, D::Error> {
     struct List;
 
     impl<'de> Visitor<'de> for List {
-        type Value = Vec<Entry>;
+        type Value = Vec<Written<'de>>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             write!(f, "a list of 1 to {MESSAGES_MAX} messages")
@@ -107,9 +96,7 @@ fn entries<'de, D: Deserializer<'de>>(json: D) -> Result<Vec<Entry>, D::Error> {
                 if number > MESSAGES_MAX {
                     return Err(A::Error::invalid_length(number, &self));
                 }
-                entries.push(
-                    written.decode().map_err(|why| A::Error::custom(format!("message {number}: {why}")))?,
-                );
+                entries.push(written);
             }
             if entries.is_empty() { Err(A::Error::invalid_length(0, &self)) } else { Ok(entries) }
         }
@@ -154,5 +141,25 @@ fn texts(object: Option<&RawValue>) -> Result<BTreeMap<String, String>, &'static
 impl Entry {
     pub fn content(&self) -> Content<'_> {
         Content { headers: self.headers.headers(), body: &self.body }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_has_the_index_of_its_message_unless_the_whole_batch_is_malformed() {
+        assert_eq!(read(br#"{"messages":[{"body":"a"},{"body_base64":"Yg=="}]}"#).unwrap()[1].body, b"b");
+        let too_many = format!(r#"{{"messages":[{}{{}}]}}"#, "{},".repeat(MESSAGES_MAX));
+        for (json, says, index) in [
+            (r#"{"messages":[{"body":"a"},{},{}]}"#, "message 2: the body is empty;", Some(1)),
+            (r#"{"messages":[{"body":"a"},{},"#, "EOF", None),
+            (r#"{"messages":[]}"#, "invalid length 0", None),
+            (&too_many, "invalid length 1001", None),
+        ] {
+            let invalid = read(json.as_bytes()).err().unwrap();
+            assert!(invalid.why.starts_with(says) && invalid.index == index, "{invalid:?}");
+        }
     }
 }
