@@ -32,13 +32,12 @@ use bruit_config::{Config, Options};
 
 use self::table::{Effect, SETTINGS, Setting, Shape};
 
-pub use self::push::PushEntries;
 pub use self::{
     args::Flags,
     form::{address, log_level},
     mesh::{parse_secret, read_secret},
     persona::Persona,
-    push::push_targets,
+    push::PushEntries,
 };
 
 /// Longest settings file, bytes.
@@ -46,19 +45,13 @@ const FILE_MAX: u64 = 16 << 20;
 /// Settings whose text no error repeats. A URL may hold a secret, and under a service manager errors go to the log.
 const WITH_URLS: [&str; 3] = ["push", "auth-http-address", "notification-http-endpoint"];
 
-/// All that a node is started with.
-#[derive(Debug)]
-pub struct Resolved {
-    pub settings: Settings,
-    /// These are apart because [`Settings`] is released, and cannot get a field. Its rows and warnings cover them.
-    pub options: Options,
-}
-
 /// The node's settings, resolved and checked.
 #[derive(Debug)]
 pub struct Settings {
     /// The node's configuration.
     pub config: Config,
+    /// The settings that are no part of that.
+    pub options: Options,
     /// Warnings for the user, one line each. The node starts anyway.
     pub warnings: Vec<String>,
     /// Each setting that has an effect, with its origin.
@@ -112,58 +105,7 @@ struct Given {
 type Texts = BTreeMap<&'static str, Given>;
 
 impl Settings {
-    /// Resolve `flags` with the variables of `environment` and the file that either of them names.
-    ///
-    /// # Errors
-    /// All problems of the first step that finds any.
-    pub fn resolve(
-        flags: &Flags,
-        environment: impl Iterator<Item = (OsString, OsString)>,
-    ) -> Result<Self, SettingsError> {
-        Self::resolve_as(Persona::Bruit, flags, environment)
-    }
-
-    /// As [`resolve`](Self::resolve), with the defaults and the flags of `persona`.
-    ///
-    /// # Errors
-    /// As [`resolve`](Self::resolve).
-    pub fn resolve_as(
-        persona: Persona,
-        flags: &Flags,
-        environment: impl Iterator<Item = (OsString, OsString)>,
-    ) -> Result<Self, SettingsError> {
-        Ok(Resolved::from_flags(persona, flags, environment)?.settings)
-    }
-
-    /// Resolve the contents of settings `files`, each with a name for messages, on top of `defaults`. A later file beats
-    /// an earlier one.
-    ///
-    /// # Errors
-    /// As [`resolve`](Self::resolve).
-    pub fn from_files(defaults: Config, files: &[(&str, &str)]) -> Result<Self, SettingsError> {
-        Ok(Resolved::from_files(defaults, files)?.settings)
-    }
-
-    /// Fit the buffers to the `limit` of the node's cgroup, in bytes, unless `--max-memory` is given. Return whether they shrank.
-    pub fn fit_to_cgroup(&mut self, limit: usize) -> bool {
-        let is_given =
-            |name: &str| self.rows.iter().any(|row| row.name == name && row.origin != Origin::Default);
-        if self.config.max_memory > 0 || !memory::fit(&mut self.config, limit, is_given) {
-            return false;
-        }
-        self.config.max_memory = limit;
-        for row in &mut self.rows {
-            let setting = SETTINGS.iter().find(|setting| setting.name == row.name);
-            if let Some(Setting { effect: Effect::Applied { show, .. }, .. }) = setting {
-                row.value = show(&self.config);
-            }
-        }
-        true
-    }
-}
-
-impl Resolved {
-    /// What [`Settings::resolve_as`] returns, and the options.
+    /// Resolve the `flags` of `persona` with the variables of `environment` and the file that either of them names.
     ///
     /// # Errors
     /// All problems of the first step that finds any.
@@ -206,7 +148,8 @@ impl Resolved {
         Self::from_texts(defaults, texts, warnings)
     }
 
-    /// What [`Settings::from_files`] returns, and the options.
+    /// Resolve the contents of settings `files`, each with a name for messages, on top of `defaults`. A later file beats
+    /// an earlier one.
     ///
     /// # Errors
     /// All problems of the first step that finds any.
@@ -216,6 +159,23 @@ impl Resolved {
             texts.extend(parse_file(Persona::Bruit, Path::new(name), content, &mut warnings)?);
         }
         Self::from_texts(defaults, texts, warnings)?.into_valid()
+    }
+
+    /// Fit the buffers to the `limit` of the node's cgroup, in bytes, unless `--max-memory` is given. Return whether they shrank.
+    pub fn fit_to_cgroup(&mut self, limit: usize) -> bool {
+        let is_given =
+            |name: &str| self.rows.iter().any(|row| row.name == name && row.origin != Origin::Default);
+        if self.config.max_memory > 0 || !memory::fit(&mut self.config, limit, is_given) {
+            return false;
+        }
+        self.config.max_memory = limit;
+        for row in &mut self.rows {
+            let setting = SETTINGS.iter().find(|setting| setting.name == row.name);
+            if let Some(Setting { effect: Effect::Applied { show, .. }, .. }) = setting {
+                row.value = show(&self.config);
+            }
+        }
+        true
     }
 
     fn from_texts(
@@ -234,21 +194,50 @@ impl Resolved {
         problems.extend(check::forget_after(&options));
         problems.extend(auth::check_issuer(&config.auth, &options, &mut warnings).err());
         let rows = rows(&config, &options, &texts);
-        Ok(Inspected { resolved: Self { settings: Settings { config, warnings, rows }, options }, problems })
+        Ok(Inspected { settings: Self { config, options, warnings, rows }, problems })
+    }
+}
+
+/// [`Settings`] with their options apart.
+#[derive(Debug)]
+pub struct Resolved {
+    pub settings: Settings,
+    pub options: Options,
+}
+
+impl Resolved {
+    /// # Errors
+    /// As [`Settings::from_flags`].
+    pub fn from_flags(
+        persona: Persona,
+        flags: &Flags,
+        environment: impl Iterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, SettingsError> {
+        Settings::from_flags(persona, flags, environment).map(Self::of)
+    }
+
+    /// # Errors
+    /// As [`Settings::from_files`].
+    pub fn from_files(defaults: Config, files: &[(&str, &str)]) -> Result<Self, SettingsError> {
+        Settings::from_files(defaults, files).map(Self::of)
+    }
+
+    fn of(mut settings: Settings) -> Self {
+        Self { options: std::mem::take(&mut settings.options), settings }
     }
 }
 
 /// Settings with which a node may not start.
 #[derive(Debug)]
 pub struct Inspected {
-    pub resolved: Resolved,
+    pub settings: Settings,
     /// Why it would not, one sentence each.
     pub problems: Vec<String>,
 }
 
 impl Inspected {
-    fn into_valid(self) -> Result<Resolved, SettingsError> {
-        if self.problems.is_empty() { Ok(self.resolved) } else { Err(SettingsError(self.problems)) }
+    fn into_valid(self) -> Result<Settings, SettingsError> {
+        if self.problems.is_empty() { Ok(self.settings) } else { Err(SettingsError(self.problems)) }
     }
 }
 
@@ -384,7 +373,7 @@ mod tests {
     pub(super) fn resolve(flags: &[&str], environment: &[(&str, &str)]) -> Result<Settings, String> {
         let flags = Flags::of(flags);
         let environment = environment.iter().map(|(name, value)| (name.into(), value.into()));
-        Settings::resolve(&flags, environment).map_err(|error| error.to_string())
+        Settings::from_flags(Persona::Bruit, &flags, environment).map_err(|error| error.to_string())
     }
 
     fn file(content: &str) -> (tempfile::NamedTempFile, String) {
@@ -471,10 +460,10 @@ mod tests {
 
     #[test]
     fn an_option_is_read_shown_and_refused_like_any_setting() {
-        let read = |file| Resolved::from_files(Config::default(), &[("f", file)]).unwrap();
+        let read = |file| Settings::from_files(Config::default(), &[("f", file)]).unwrap();
         assert!(!read("").options.new_id_when_moved);
-        let Resolved { settings, options } = read("new_id_when_moved = true");
-        assert!(options.new_id_when_moved);
+        let settings = read("new_id_when_moved = true");
+        assert!(settings.options.new_id_when_moved);
         assert_eq!(row(&settings, "new-id-when-moved").value, "true");
         refusal(&["--new-id-when-moved=maybe"], "--new-id-when-moved: \"maybe\"");
     }
@@ -536,7 +525,7 @@ mod tests {
     fn an_unknown_key_stops_a_node_and_not_an_nsqd() {
         let (_kept, config) = file("max_rdy_count = 7\nrpc_port = 4260\n");
         refusal(&[&config], "rpc_port is not a setting");
-        let settings = Settings::resolve_as(Persona::Nsqd, &Flags::of(&[&config]), std::iter::empty());
+        let settings = Settings::from_flags(Persona::Nsqd, &Flags::of(&[&config]), std::iter::empty());
         let settings = settings.unwrap();
         assert_eq!(settings.config.limits.max_rdy_count, 7);
         assert_eq!(settings.warnings.len(), 1);

@@ -81,7 +81,7 @@ mod tests {
     };
 
     fn settings(persona: Persona, flags: &[&str]) -> Result<Settings, String> {
-        let resolved = Settings::resolve_as(persona, &Flags::of(flags), std::iter::empty());
+        let resolved = Settings::from_flags(persona, &Flags::of(flags), std::iter::empty());
         resolved.map_err(|error| error.to_string())
     }
 

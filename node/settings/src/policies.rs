@@ -20,7 +20,7 @@ impl Form<Vec<Policy>> for Policies {
     }
 }
 
-/// Warnings about policies that were probably meant otherwise. A node that has started with them goes on doing so.
+/// Warnings about policies that were probably meant otherwise. The node starts anyway.
 pub(super) fn doubts(text: &str) -> impl Iterator<Item = String> {
     let doubt =
         |part: String| Some(format!("the policy {part:?} is doubtful: {}", policy(&part).ok()?.doubt()?));

@@ -75,18 +75,6 @@ pub(super) fn show(config: &Config, options: &Options) -> String {
     Vec::from_iter(config.push.iter().map(show)).join(",")
 }
 
-/// Parse values of `--push` that have no policies.
-///
-/// # Errors
-/// What is wrong with which entry. It quotes no URL.
-pub fn push_targets(values: &[String]) -> Result<Vec<PushTarget>, String> {
-    let PushEntries { targets, declarations } = PushEntries::parse(&values.join(","))?;
-    match declarations.first() {
-        Some(it) => Err(format!("{}/{} cannot have policies here", it.topic, it.channel)),
-        None => Ok(targets),
-    }
-}
-
 fn entries(text: &str) -> Vec<String> {
     if text.ends_with(ENTRY_END) {
         return text.split_terminator(ENTRY_END).map(str::to_owned).collect();
@@ -221,7 +209,7 @@ pub(super) fn of_entry(queue: &str, value: &DeValue<'_>) -> Result<String, Strin
 #[cfg(test)]
 mod tests {
     use super::PushEntries;
-    use crate::{Config, Resolved, Settings};
+    use crate::{Config, Settings};
 
     fn read(content: &str) -> Result<Settings, String> {
         Settings::from_files(Config::default(), &[("f", content)]).map_err(|error| error.to_string())
@@ -280,10 +268,10 @@ mod tests {
         let table = format!(
             "[push.'a/b']\nurl = 'http://a/'\nonly = '{only}'\nchannel_concurrency = 9\nrate = ''\nforce = true"
         );
-        let Resolved { settings, options } =
-            Resolved::from_files(Config::default(), &[("f", &table)]).unwrap();
+        let Settings { config, options, .. } =
+            Settings::from_files(Config::default(), &[("f", &table)]).unwrap();
         assert_eq!(options.push_declarations, declarations);
-        let shown = super::show(&settings.config, &options);
+        let shown = super::show(&config, &options);
         assert_eq!(PushEntries::parse(&shown).unwrap().declarations, declarations);
     }
 

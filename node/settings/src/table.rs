@@ -59,14 +59,14 @@ pub(super) enum Effect {
         /// Show the current value.
         show: fn(&Config) -> String,
     },
-    /// The setting changes the options, as every new one does.
+    /// The setting changes the options.
     Option {
         /// Parse the text and set the value.
         apply: fn(&mut Options, &str) -> Result<(), String>,
         /// Show the current value.
         show: fn(&Options) -> String,
     },
-    /// The setting changes both, since it has grown after its part of the configuration was released.
+    /// The setting changes both.
     Both {
         /// Parse the text and set the values.
         apply: fn(&mut Config, &mut Options, &str) -> Result<(), String>,

@@ -24,9 +24,9 @@ use std::{sync::Arc, time::SystemTime};
 
 use tokio::runtime::Handle;
 
-pub use self::net::KEEP_ALIVE;
 pub use self::{
     cgroup::memory_limit,
+    net::KEEP_ALIVE,
     platform::{HeldPort, Platform, Usage, WriteWatch},
 };
 use super::{BoxFut, Entropy, Env, Net, Spawn, WallClock};
@@ -63,15 +63,9 @@ pub fn spawn(runtime: Handle) -> Arc<dyn Spawn> {
     Arc::new(TokioSpawn { runtime, requests: None, gossip: None })
 }
 
-/// Starts tasks on `runtime`, and those [for requests](Spawn::for_requests) on another one.
+/// Starts tasks on `runtime`, and those [for requests](Spawn::for_requests) and [for gossip](Spawn::for_gossip) on others.
 #[must_use]
-pub fn spawn_beside(runtime: Handle, requests: Handle) -> Arc<dyn Spawn> {
-    Arc::new(TokioSpawn { runtime, requests: Some(spawn(requests)), gossip: None })
-}
-
-/// The same, with a third one [for gossip](Spawn::for_gossip).
-#[must_use]
-pub fn spawn_with_gossip(runtime: Handle, requests: Handle, gossip: Handle) -> Arc<dyn Spawn> {
+pub fn spawn_beside(runtime: Handle, requests: Handle, gossip: Handle) -> Arc<dyn Spawn> {
     Arc::new(TokioSpawn { runtime, requests: Some(spawn(requests)), gossip: Some(spawn(gossip)) })
 }
 

@@ -11,7 +11,7 @@ use bruit_access::http_client::without_secrets;
 use bruit_node::Config;
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::settings::{Flags, Origin, Persona, Resolved, Row};
+use crate::settings::{Flags, Origin, Persona, Row, Settings};
 
 /// Arguments of `bruit config`.
 #[derive(Debug, Args)]
@@ -52,11 +52,11 @@ pub(crate) fn run(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
     let args = match &args.command {
         ConfigCommand::Show(args) => args,
         ConfigCommand::Check(flags) => {
-            let inspected = Resolved::inspect(Persona::Bruit, flags, std::env::vars_os())?;
+            let inspected = Settings::inspect(Persona::Bruit, flags, std::env::vars_os())?;
             return crate::runtime::block_on(check::run(inspected));
         }
     };
-    let Resolved { settings, .. } = Resolved::from_flags(Persona::Bruit, &args.flags, std::env::vars_os())?;
+    let settings = Settings::from_flags(Persona::Bruit, &args.flags, std::env::vars_os())?;
     for warning in &settings.warnings {
         remark!("bruit: {warning}");
     }

@@ -24,7 +24,7 @@ use tokio::{
 use super::{config, descriptors, parent, systemd};
 use crate::{
     classic, log,
-    settings::{Flags, Persona, Resolved},
+    settings::{Flags, Persona, Settings},
     system::{RELOADING, StopSignals, pass_on},
     version,
 };
@@ -60,7 +60,7 @@ pub(crate) struct ServeArgs {
 /// Invalid settings, or an error that stops the node.
 pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let parent = args.exit_with_parent.then(parent::id);
-    let Resolved { mut settings, options } = Resolved::from_flags(persona, &args.flags, std::env::vars_os())?;
+    let mut settings = Settings::from_flags(persona, &args.flags, std::env::vars_os())?;
     settings.config.log.set = log::start(&settings.config.log)?;
     settings.config.log.latest = Arc::new(log::latest);
     if let Some(limit) = real::memory_limit()
@@ -94,11 +94,8 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     env.net = net;
     let requests = one_thread("bruit-requests").context("cannot start the thread for HTTP")?;
     let gossip = one_thread("bruit-gossip").context("cannot start the thread for gossip")?;
-    env.background = real::spawn_with_gossip(
-        background.handle().clone(),
-        requests.handle().clone(),
-        gossip.handle().clone(),
-    );
+    env.background =
+        real::spawn_beside(background.handle().clone(), requests.handle().clone(), gossip.handle().clone());
     let queries = one_thread("bruit-queries").context("cannot start the thread for queries")?;
     env.queries = Some(real::spawn(queries.handle().clone()));
     let client_threads = client_threads(settings.config.client_threads)?;
@@ -138,7 +135,8 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
         }
         systemd::ready();
     };
-    let outcome = data_plane.block_on(bruit_node::run_with(settings.config, options, env, shutdown, greet));
+    let outcome =
+        data_plane.block_on(bruit_node::run_with(settings.config, settings.options, env, shutdown, greet));
     queries.shutdown_background();
     requests.shutdown_background();
     gossip.shutdown_background();

@@ -9,7 +9,9 @@ use std::{
 
 use bruit_access::http_client::HttpServer;
 use bruit_broker::{ERRORS, EVENTS, HOME, Policies, Policy, ReplicationConfig, plain_key};
+use bruit_layers::TlsRequired;
 use bruit_rest::watch::rows::TopicRow;
+use bruit_settings::Settings;
 use bruit_wire::{
     Endpoint, TopicName,
     human::{grouped, span},
@@ -23,13 +25,11 @@ use crate::client::{http::Http, node, queues};
 const FORMER_KEYS_MAX: u64 = 1_000_000;
 
 /// The settings with which the node will run.
-pub struct Upgraded<'a> {
-    /// Where it takes requests now, too.
-    pub server: Option<HttpServer>,
+struct Upgraded<'a> {
     /// Which topics it replicates.
-    pub copies: &'a ReplicationConfig,
+    copies: &'a ReplicationConfig,
     /// The keys of `dedupe` that it will have room for.
-    pub keys_max: u64,
+    keys_max: u64,
 }
 
 /// What has come of asking the node.
@@ -41,8 +41,19 @@ pub enum Asked {
     Warnings(Vec<String>),
 }
 
+/// Where a node with these settings takes requests from its own host.
+fn server(Settings { config, .. }: &Settings) -> Option<HttpServer> {
+    if let Some(socket) = &config.sockets.http {
+        return Endpoint::unix(socket.to_str()?).map(HttpServer::plain);
+    }
+    match config.http_address.filter(|_| config.tls.required != TlsRequired::Everywhere) {
+        Some(address) => on_this_host(address, false),
+        None => on_this_host(config.https_address?, true),
+    }
+}
+
 /// How this host reaches a node that listens at `address`. `None` if its port is picked at each start.
-pub fn on_this_host(mut address: SocketAddr, is_secure: bool) -> Option<HttpServer> {
+fn on_this_host(mut address: SocketAddr, is_secure: bool) -> Option<HttpServer> {
     if address.ip().is_unspecified() {
         address.set_ip(if address.is_ipv4() {
             Ipv4Addr::LOCALHOST.into()
@@ -59,10 +70,12 @@ pub fn on_this_host(mut address: SocketAddr, is_secure: bool) -> Option<HttpServ
 ///
 /// # Errors
 /// That variable holds no address.
-pub async fn ask(upgraded: &Upgraded<'_>) -> anyhow::Result<Asked> {
+pub async fn ask(settings: &Settings) -> anyhow::Result<Asked> {
     node::read_variable()?;
-    Ok(match node::in_variable().or(upgraded.server.as_ref()) {
-        Some(server) => ask_at(&Http::new(server.clone()).trusting_loopback(), upgraded).await,
+    let config = &settings.config;
+    let upgraded = Upgraded { copies: &config.copies, keys_max: config.limits.max_dedupe_keys as u64 };
+    Ok(match node::in_variable().cloned().or_else(|| server(settings)) {
+        Some(server) => ask_at(&Http::new(server).trusting_loopback(), &upgraded).await,
         None => Asked::Warnings(Vec::new()),
     })
 }
@@ -200,7 +213,7 @@ mod tests {
         let node = FakeNode::start().await;
         let copies =
             ReplicationConfig { uncopied: vec!["local*".to_owned()], ..ReplicationConfig::default() };
-        let upgraded = Upgraded { server: None, copies: &copies, keys_max: 5_000_000 };
+        let upgraded = Upgraded { copies: &copies, keys_max: 5_000_000 };
         let http = Http::new(HttpServer::plain(node.address.clone()));
         let answers = async {
             for (status, body) in responses {

@@ -3,34 +3,31 @@
 
 use std::{fs, io::Write, path::Path, process::ExitCode};
 
-use bruit_access::{
-    auth::{Auth, AuthError},
-    http_client::HttpServer,
-};
+use bruit_access::auth::{Auth, AuthError};
 use bruit_env::{Env, exit, real};
 use bruit_layers::{
-    TlsAcceptor, TlsRequired,
+    TlsAcceptor,
     certificates::{CertificateStatus, FlagFile, verifier},
 };
 use bruit_node::{Config, MeshError, Options};
-use bruit_tools::operate::upgrade::{self, Asked, Upgraded};
+use bruit_tools::operate::upgrade::{self, Asked};
 use bruit_wire::{
-    Endpoint, decode_text,
+    decode_text,
     human::{counted, span},
 };
 use tokio::runtime::Handle;
 
-use crate::settings::{Inspected, Origin, Resolved, Settings, SettingsError};
+use crate::settings::{Inspected, Origin, Settings, SettingsError};
 
 /// Print a line for each flag with a file, and for each kind of client that is refused by default. Then fail with the `problems`.
-pub(super) async fn run(Inspected { resolved, mut problems }: Inspected) -> anyhow::Result<ExitCode> {
-    let Resolved { settings, options } = &resolved;
-    let (config, env) = (&settings.config, &real::env(Handle::current(), Handle::current()));
+pub(super) async fn run(Inspected { settings, mut problems }: Inspected) -> anyhow::Result<ExitCode> {
+    let Settings { config, options, .. } = &settings;
+    let env = &real::env(Handle::current(), Handle::current());
     for warning in &settings.warnings {
         remark!("bruit: {warning}");
     }
 
-    let (mut verdicts, mut warnings) = (Vec::new(), refusals(settings));
+    let (mut verdicts, mut warnings) = (Vec::new(), refusals(&settings));
     if config.has_gossip_to_guard() && !bruit_cluster::keys::are_saved(env, &config.data_path).await {
         let is_in_mesh =
             config.mesh.has_seeds() || !bruit_cluster::has_had_no_peer(env, &config.data_path).await;
@@ -69,8 +66,7 @@ pub(super) async fn run(Inspected { resolved, mut problems }: Inspected) -> anyh
             Err(why) => why.to_string().lines().try_for_each(|line| writeln!(out, "error  {line}"))?,
         }
     }
-    let keys_max = config.limits.max_dedupe_keys as u64;
-    match upgrade::ask(&Upgraded { server: server(config), copies: &config.copies, keys_max }).await? {
+    match upgrade::ask(&settings).await? {
         Asked::Warnings(more) => warnings.extend(more),
         Asked::Nobody(address) => writeln!(
             out,
@@ -84,17 +80,6 @@ pub(super) async fn run(Inspected { resolved, mut problems }: Inspected) -> anyh
         return Err(SettingsError(problems).into());
     }
     Ok(if verdicts.iter().all(Result::is_ok) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// Where a node with these settings takes requests from its own host.
-fn server(config: &Config) -> Option<HttpServer> {
-    if let Some(socket) = &config.sockets.http {
-        return Endpoint::unix(socket.to_str()?).map(HttpServer::plain);
-    }
-    match config.http_address.filter(|_| config.tls.required != TlsRequired::Everywhere) {
-        Some(address) => upgrade::on_this_host(address, false),
-        None => upgrade::on_this_host(config.https_address?, true),
-    }
 }
 
 /// The clients that the defaults refuse, although the settings let them reach the node. Only the operator knows if there are any.
