@@ -40,9 +40,9 @@ use tokio::{
 
 pub use bruit_macros::compiled_once;
 
-pub use self::buffer::{ALIGNMENT, AlignedBuf};
 pub use self::{
     backoff::Backoff,
+    buffer::{ALIGNMENT, AlignedBuf},
     quic::QuicRuntime,
     reload::{Reload, WatchedFiles},
     rising::Rising,

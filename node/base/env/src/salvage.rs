@@ -20,7 +20,6 @@ const REFERENCES_MAX: usize = 8;
 
 /// What could be read of a file.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Salvaged {
     /// The content, with zeroes in the place of bad blocks.
     pub bytes: Bytes,

@@ -34,9 +34,9 @@ use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
 use tokio::time::timeout;
 
-pub use self::proxy::Proxy;
 pub use self::{
     dialer::{Dial, Dialer},
+    proxy::Proxy,
     token_rule::{TokenRule, TokenWithheld, is_loopback},
     url::{Url, without_secrets},
 };

@@ -12,14 +12,14 @@ use std::{
 };
 
 /// The mode of a file with a secret.
-pub const SECRET: u32 = 0o600;
+pub(crate) const SECRET: u32 = 0o600;
 /// The mode of a file with messages. Its group may read it, so that another program can ship it.
 pub const MESSAGES: u32 = 0o640;
 const DIRECTORY: u32 = 0o750;
 
 /// Options for a file with messages. One that exists keeps its mode.
 #[must_use]
-pub fn options() -> OpenOptions {
+pub(crate) fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.mode(MESSAGES);
     options
