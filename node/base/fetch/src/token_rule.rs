@@ -72,7 +72,7 @@ impl Dialer {
         let (host, named) =
             (producer["broadcast_address"].as_str().unwrap_or_default(), lookup.endpoint.host());
         let is_named = host.eq_ignore_ascii_case(named) || (is_loopback(host) && is_loopback(named));
-        // Without the mark it may be either: NSQ's nsqlookupd and older nodes set none.
+        // Without the mark it may be either: NSQ's nsqlookupd sets none.
         if producer["bruit_member"] != true && !is_named {
             return TokenRule::Certified;
         }

@@ -51,7 +51,7 @@ pub(super) fn without_entry_point(mut argv: Vec<OsString>) -> Vec<OsString> {
 /// would start a node that listens on all addresses.
 pub(super) fn refusal(argv: &[OsString]) -> Option<String> {
     let name = Path::new(argv.first()?).file_name()?.to_str()?;
-    // Releases are called bruit-0.1.0 and the like.
+    // A downloaded binary has its version in its name.
     if name.starts_with("bruit") || PROGRAMS.iter().any(|(program, _)| *program == name) {
         return None;
     }
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn only_names_that_mean_something_start_anything() {
         let refused = |path: &str| refusal(&[path.into()]).unwrap_or_default();
-        for name in ["bruit", "./bruit-0.1.0", "/usr/bin/nsqd", "nsqadmin", "nsq_to_file", "to_nsq"] {
+        for name in ["bruit", "./bruit-1.2.3", "/usr/bin/nsqd", "nsqadmin", "nsq_to_file", "to_nsq"] {
             assert_eq!(refused(name), "", "{name}");
         }
         assert!(

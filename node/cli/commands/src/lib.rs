@@ -335,10 +335,10 @@ mod tests {
         command_line().debug_assert();
     }
 
-    /// Nothing but their own help lists these of a released version.
+    /// Scripts may use any command or flag that `tests/releases` has recorded.
     #[test]
-    fn commands_and_flags_of_released_versions_are_known() {
-        let released = [
+    fn recorded_commands_and_flags_are_known() {
+        let recorded = [
             include_str!("../../../../tests/releases/3d1ae9f/accepts.txt"),
             include_str!("../../../../tests/releases/b85ef82/accepts.txt"),
             include_str!("../../../../tests/releases/3795c73/accepts.txt"),
@@ -355,7 +355,7 @@ mod tests {
         let breaks = include_str!("../../../../tests/releases/breaks.txt");
         let marked = |mark| Vec::from_iter(breaks.lines().filter_map(|line| line.strip_prefix(mark)));
         let (dropped, added) = (marked("- "), marked("+ "));
-        let kept = released.iter().flat_map(|list| list.lines()).filter(|line| !dropped.contains(line));
+        let kept = recorded.iter().flat_map(|list| list.lines()).filter(|line| !dropped.contains(line));
         for line in kept.chain(added) {
             let mut words = line.split(' ');
             let Some(kind @ ("command" | "flag")) = words.next() else { continue };

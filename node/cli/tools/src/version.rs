@@ -18,13 +18,13 @@ fn source() -> (Option<&'static str>, Option<&'static str>) {
     SOURCE.get().copied().unwrap_or_default()
 }
 
-/// `0.1.0 (1a2b3c4d5e6f 2026-11-21)`, or the version alone.
+/// `1.2.3 (1a2b3c4d5e6f 2026-11-21)`, or the version alone.
 pub fn long() -> &'static str {
     static LONG: OnceLock<String> = OnceLock::new();
     LONG.get_or_init(|| describe(VERSION, source()))
 }
 
-/// `0.1.0+1a2b3c4d5e6f`, as a node tells other nodes, or the version alone.
+/// `1.2.3+1a2b3c4d5e6f`, as a node tells other nodes, or the version alone.
 pub fn announced() -> String {
     source().0.map_or_else(|| VERSION.to_owned(), |commit| format!("{VERSION}+{commit}"))
 }

@@ -360,9 +360,7 @@ impl Answer {
             );
         }
         let hint = match self.status {
-            404 => {
-                ": is it a node of bruit, and a recent one? If an nsqd has that port, name the node with --node"
-            }
+            404 => ": is it a node of bruit? If an nsqd has that port, name the node with --node",
             401 => ": it wants a token that it knows, in a file that --token-file names, or in BRUIT_TOKEN",
             403 if !self.is_about_host() => ": the token does not allow this",
             _ => "",

@@ -70,17 +70,7 @@ impl Http {
     /// As [`NodeArgs::tcp_address`].
     pub(crate) async fn tcp_address(&self) -> anyhow::Result<TcpAddress> {
         let server = self.server();
-        let answer = self.get("/info").await?;
-        if answer.status == 403 && !answer.is_about_host() {
-            // Another node may have the usual port.
-            bail!(
-                "the node at {} tells its port for clients only to tokens that may read, as older versions do: name \
-                 that port with --nsqd-tcp-address in place of --node, such as --nsqd-tcp-address {}",
-                self.address(),
-                Endpoint::new(server.endpoint.host(), TCP_PORT).unwrap_or_else(|| local(TCP_PORT))
-            );
-        }
-        let info = answer.json()?;
+        let info = self.json("/info").await?;
         let host = if server.endpoint.path().is_some() { "127.0.0.1" } else { server.endpoint.host() };
         if let Some(socket) = info["tcp_socket"].as_str().and_then(Endpoint::unix) {
             if !["127.0.0.1", "::1", "localhost"].contains(&host) {

@@ -162,8 +162,7 @@ async fn both(http: &Http, named: &QueueName) -> anyhow::Result<(ChannelName, Ch
 /// The dead letters of a dead-letter channel by their errors, as the node sent them and parsed.
 async fn error_groups(http: &Http, dead: &QueueName) -> anyhow::Result<(Value, ErrorGroups)> {
     let document = http.json_if_known(&format!("/messages/errors?{}", dead.query())).await?;
-    let document =
-        document.context("this node runs an earlier release, which keeps no errors of dead letters")?;
+    let document = queues::known(http, dead, document).await?;
     let groups = http::read(&document, "groups its dead letters")?;
     Ok((document, groups))
 }

@@ -36,6 +36,8 @@ const HEAD: &str = "# What a mesh has, for `bruit import`. The last line shows t
 const END: &str = "# end";
 /// Most deletions that a question names.
 const NAMED_MAX: usize = 20;
+/// The parameter with which a node accepts a doubtful policy. An import only warns of one.
+const FORCE: &str = "&force=true";
 
 /// Arguments of `bruit export`.
 #[derive(Debug, Args)]
@@ -177,7 +179,7 @@ async fn change(http: &Http, mut wanted: Definitions, args: &ImportArgs) -> anyh
         if let Step::Policy { pattern, key, value } = step
             && !is_route(key)
         {
-            policy::confirm(http, (pattern, key, value.as_deref()), step.force(), args.careful).await?;
+            policy::confirm(http, (pattern, key, value.as_deref()), FORCE, args.careful).await?;
         }
         step.take(http).await?;
         if !step.is_bridge() {
@@ -328,7 +330,7 @@ impl Definitions {
 
     /// Read the policies as `bruit policy set` does. What the mesh has `now`, word for word, stays as it is.
     ///
-    /// A doubtful value gets only a warning, since a mesh may have had it ever since a release that accepted it.
+    /// A doubtful value gets only a warning, since the mesh that was exported may have had it on purpose.
     fn understand(&mut self, now: &Self) -> anyhow::Result<()> {
         for (pattern, keys) in &mut self.policies {
             for (key, value) in keys {
@@ -367,18 +369,12 @@ impl Step {
         }
     }
 
-    /// The parameter with which a node accepts a doubtful policy. Other steps go without, since earlier releases refuse it.
-    fn force(&self) -> &'static str {
-        let Self::Policy { pattern, key, value: Some(value) } = self else { return "" };
-        let policy = Policy { pattern: pattern.clone(), key: key.clone(), value: value.clone() };
-        if policy.doubt().is_some() { "&force=true" } else { "" }
-    }
-
     fn target(&self) -> String {
         match self {
-            Self::Policy { pattern, key, value } => {
-                policy::target(pattern, key, value.as_deref()) + self.force()
+            Self::Policy { pattern, key, value: Some(value) } => {
+                policy::target(pattern, key, Some(value)) + FORCE
             }
+            Self::Policy { pattern, key, value: None } => policy::target(pattern, key, None),
             Self::Queue { verb, topic, channel: None } => format!("/topic/{verb}?topic={}", escaped(topic)),
             Self::Queue { verb, topic, channel: Some(channel) } => {
                 format!("/channel/{verb}?topic={}&channel={}", escaped(topic), escaped(channel))

@@ -134,11 +134,6 @@ pub async fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
 
 fn parse(document: &Value) -> anyhow::Result<Snapshot> {
     let mut mesh: Snapshot = http::read(document, "describes its mesh")?;
-    // An earlier release checks nothing for a team, which would look like a mesh in which nothing is wrong.
-    anyhow::ensure!(
-        document["who"]["team"] != true || !mesh.conditions.is_empty(),
-        "the token lacks the scope read, which this node's release needs for that: upgrade the node"
-    );
     // Dead letters wait for no consumer.
     mesh.sums.waiting = document["backlog"]["waiting"].as_u64().unwrap_or(mesh.sums.waiting);
     Ok(mesh)
@@ -148,18 +143,8 @@ fn missing_nodes(mesh: &Snapshot) -> impl Iterator<Item = &NodeRow> {
     mesh.nodes.iter().filter(|node| !node.why.is_empty())
 }
 
-/// Why the answer is partial. Earlier releases leave the sentences to the command.
-fn unanswered(mesh: &Snapshot) -> Vec<String> {
-    if !mesh.unanswered.is_empty() {
-        return mesh.unanswered.clone();
-    }
-    // Nodes that are down have a finding.
-    let silent = missing_nodes(mesh).filter(|node| node.state != "down");
-    silent.map(|node| format!("{} {}.", node.host, node.why)).collect()
-}
-
 fn exit_code(mesh: &Snapshot) -> u8 {
-    match (mesh.findings.is_empty(), mesh.pending.is_empty() && unanswered(mesh).is_empty()) {
+    match (mesh.findings.is_empty(), mesh.pending.is_empty() && mesh.unanswered.is_empty()) {
         (false, _) => UNHEALTHY,
         (true, false) => IN_PART,
         (true, true) => 0,
@@ -180,7 +165,7 @@ fn sentence(mark: char, finding: &Finding) -> String {
 /// What keeps the list of findings from being the whole truth.
 fn doubts(mesh: &Snapshot) -> String {
     let mut text: String = mesh.pending.iter().map(|finding| sentence('?', finding)).collect();
-    let unanswered = unanswered(mesh);
+    let unanswered = &mesh.unanswered;
     text.extend(unanswered.iter().map(|sentence| printable(&format!("? {sentence}")) + "\n"));
     if !unanswered.is_empty() {
         let silent = counted(unanswered.len() as u64, "node");
@@ -244,9 +229,6 @@ fn diagnosis(mesh: &Snapshot) -> String {
 }
 
 fn checklist(mesh: &Snapshot) -> String {
-    if mesh.conditions.is_empty() {
-        return "This node runs an earlier release, which has no list of conditions.\n".to_owned();
-    }
     let mut table = Table::new(&["CONDITION", "STATE", "MEANS"]);
     for condition in &mesh.conditions {
         let state = match condition.state {
@@ -320,6 +302,7 @@ mod tests {
         assert!(text.ends_with("is not known yet: h1 started just now.\n"), "{text}");
         let unhealthy = parse(&json!({
             "nodes": [{"host": "h1"}, {"host": "h2", "state": "down", "why": "is down"}, {"host": "h3", "why": "did not respond"}],
+            "unanswered": ["h3 did not respond."],
             "findings": [{"gravity": "bad", "what": "h2", "says": "is down.", "for_ms": 61_000}],
             "topics": [{"topic": "t", "published_per_s": 4.2, "channels": [{"channel": "c", "depth": 12_345}]}],
         }));

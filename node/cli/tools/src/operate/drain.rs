@@ -28,8 +28,6 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The status with which a node refuses to leave.
 const CONFLICT: u16 = 409;
-/// The status with which an earlier release refuses a parameter.
-const UNKNOWN_PARAMETER: u16 = 400;
 /// How often it says so where there is no terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -103,10 +101,7 @@ async fn leave_when_safe(http: &Http, timeout: Option<Duration>) -> anyhow::Resu
         let Some(done) = wait(http, began, timeout).await? else { return Ok(ExitCode::from(IN_PART)) };
         let is_empty = queues::all(http).await?.unread_here().is_empty();
         // A replica may have gone since the last answer.
-        let mut answer = http.post("/mesh/leave?for_good=1&if_safe=1", b"").await?;
-        if answer.status == UNKNOWN_PARAMETER {
-            answer = http.post("/mesh/leave?for_good=1", b"").await?;
-        }
+        let answer = http.post("/mesh/leave?for_good=1&if_safe=1", b"").await?;
         if answer.status != CONFLICT {
             answer.ensure_success()?;
             break (done, is_empty);

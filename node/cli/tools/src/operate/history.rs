@@ -231,7 +231,6 @@ pub async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
     loop {
         let part = http.json_if_known(&format!("{target}{}", rest.query())).await?;
         let part = queues::known(&http, &args.queue, part).await?;
-        check_understood(&rest, &part)?;
         let Messages { missing, next_ms, gone, .. } = http::read(&part, "shows its messages")?;
         let last_ms = merge(&mut document, part, args.count);
         let next_ms = next_ms.filter(|next| last_ms.is_none_or(|last| *next <= last));
@@ -253,16 +252,6 @@ pub async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
     }
     search.remark_on_gaps();
     Ok(search.end(&args.queue))
-}
-
-/// Fail if a node has ignored the conditions of a selection.
-fn check_understood(selection: &Selection, answer: &Value) -> anyhow::Result<()> {
-    let is_understood = selection.only.is_none() || answer["only"].is_string();
-    anyhow::ensure!(
-        is_understood,
-        "this node runs an earlier release, which does not know --only: ask another one"
-    );
-    Ok(())
 }
 
 /// Add the messages of an answer to those of the first one, and keep the `count` oldest. If there are so many, return when the
@@ -287,7 +276,7 @@ fn merge(document: &mut Value, mut part: Value, count: usize) -> Option<u64> {
 }
 
 fn shown(messages: &[At<Message>], whole: bool) -> String {
-    // Scripts cut the table into columns, so it stays as it was for messages without headers.
+    // Scripts cut the table into columns, so these two are added only where a message fills them.
     let has_headers = messages.iter().any(|message| !headers(&message.value).is_empty());
     let has_errors = messages.iter().any(|it| it.value.error.is_some() && it.value.died.is_none());
     let columns = ["PUBLISHED", "ID", "STATE", "ATTEMPTS", "NODE", "BODY", "HEADERS", "ERROR"];
@@ -446,15 +435,13 @@ async fn change_delayed(
     let (verb, done, more) = match action {
         Action::Cancel => ("cancel", "cancelled", ""),
         Action::Promote => ("promote", "promoted", ""),
-        // A node of 0.4.0 refuses this parameter.
         Action::PromoteRetries => ("promote", "promoted", "&retrying=true"),
     };
     let target = format!("/messages/{verb}?{}{more}", queue.query());
     let mut outcome = send(http, queue, &target, selection, true).await?;
-    let total = outcome.0.messages() + outcome.1.routed.values().sum::<u64>();
-    let is_any = total > 0;
+    let is_any = outcome.0.messages() + outcome.1.routed.values().sum::<u64>() > 0;
 
-    let delays = (is_any && action != Action::Cancel).then(|| outcome.1.delays(total));
+    let delays = (is_any && action != Action::Cancel).then(|| outcome.1.delays());
     if is_any && !dry_run {
         let what = summary(&outcome.0, queue, selection) + &outcome.1.copies();
         let delays = delays.map(|it| format!(": {it}")).unwrap_or_default();
@@ -525,8 +512,6 @@ async fn send(
         let dry = if is_dry { "&dry=true" } else { "" };
         let answer = http.post(&format!("{target}{dry}{}", selection.query()), b"").await?;
         let document = queues::known(http, queue, answer.json_if_known()?).await?;
-        // Conditions are tried in a dry run first, so this comes in time.
-        check_understood(selection, &document)?;
         http::read(&document, "did it, but reports it")
     };
     let (mut whole, mut search, mut rest) = (Report::default(), Search::default(), selection.clone());

@@ -10,7 +10,7 @@ use std::{
 use bruit_access::http_client::escaped;
 use bruit_wire::human::age;
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{
     client::{
@@ -96,9 +96,8 @@ async fn forget(http: &Http, node: &str, args: &MembersArgs) -> anyhow::Result<E
         _ => return Err(answer.refusal()),
     }
 
-    // Releases up to 0.6.0 respond without a body.
-    let left = answer.json().unwrap_or_else(|_| json!({ "channels": [] }));
-    // Only on request: scripts have always got the sentence.
+    let left = answer.json()?;
+    // Only on request: a pipe gets the sentence too.
     if args.output == Some(Output::Json) {
         return table::print(&format!("{left:#}\n")).map(|()| ExitCode::SUCCESS);
     }
@@ -227,7 +226,7 @@ mod tests {
         serde_json::json!({ "node": "0a", "members": [
             { "id": "0a", "state": "alive", "gossip_address": "10.0.0.1:4160", "mesh_address": "10.0.0.1:4161",
               "broadcast_addresses": ["a.example", "10.0.0.1"], "hostname": "a", "tcp_port": 4150,
-              "http_port": 0, "version": "0.1.0", "topology_zone": "z", "topology_region": "",
+              "http_port": 0, "version": "1.2.3", "topology_zone": "z", "topology_region": "",
               "draining": false, "rtt_us": null, "since_ms": 1000, "generation": 3, "self": true },
             { "id": "0b", "state": "suspect", "gossip_address": "10.0.0.2:4160", "draining": true,
               "rtt_us": 1540, "since_ms": 999_000_000, "self": false },
@@ -252,7 +251,7 @@ mod tests {
             lines[0],
             ["NODE", "STATE", "ADDRESS", "HOST", "ZONE", "VERSION", "RTT", "SINCE", "COPIES"]
         );
-        assert_eq!(lines[1], ["0a*", "alive", "10.0.0.1:4160", "a", "z", "0.1.0", "-", "2 h", "-"]);
+        assert_eq!(lines[1], ["0a*", "alive", "10.0.0.1:4160", "a", "z", "1.2.3", "-", "2 h", "-"]);
         assert_eq!(
             lines[2],
             ["0b", "suspect, draining", "10.0.0.2:4160", "-", "-", "-", "1.5 ms", "0 s", "-"]

@@ -28,7 +28,7 @@ use crate::{
 
 const BOUNDS: Bounds =
     Bounds { connect: Duration::from_secs(5), answer: Duration::from_secs(10), body_max: 1 << 20 };
-/// The pod's grace period. This is no flag, so that a chart can set it for the images of earlier releases too.
+/// The variable that has the pod's grace period.
 const GRACE_PERIOD: &str = "TERMINATION_GRACE_PERIOD_SECONDS";
 /// The part of it that is left for the node to stop: its default `--stop-timeout`, and the steps after that.
 const TO_STOP: Duration = Duration::from_secs(25);

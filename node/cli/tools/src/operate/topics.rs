@@ -295,7 +295,7 @@ fn obstacles(topic: &TopicRow, channel: &ChannelRow) -> Vec<String> {
     pause(channel).into_iter().chain(nobody).chain(stall).collect()
 }
 
-/// Why messages wait, if it is for one of these reasons. It is judged here, since a node of an earlier release sends only figures.
+/// Why messages wait, if it is for one of these reasons.
 fn wait(topic: &TopicRow, channel: &ChannelRow, reasons: &[Reason]) -> Option<String> {
     Wait::of(topic, channel).filter(|wait| reasons.contains(&wait.reason)).map(|wait| wait.says)
 }

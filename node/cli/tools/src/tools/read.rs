@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, bail};
 use bruit_access::http_client::escaped;
 use bruit_rest::{
-    http::{MESSAGES_MAX, Message, POSITION_IN_URL_MAX, Reading},
+    http::{MESSAGES_MAX, Message, Reading},
     selection::SelectionInput,
 };
 use bruit_wire::TopicName;
@@ -123,19 +123,13 @@ async fn next(http: &Http, args: &ReadArgs, from: &str, left: u64) -> anyhow::Re
     let (topic, count, wait) =
         (escaped(args.topic.as_str()), left.min(MESSAGES_MAX as u64), if args.follow { "2s" } else { "0" });
     let target = format!("/read?topic={topic}&n={count}&wait={wait}");
-    let mut is_in_body = from.len() > SHORT_MAX;
     let mut has_said = false;
     loop {
-        let answer = match is_in_body {
+        let answer = match from.len() > SHORT_MAX {
             true => http.post(&target, from.as_bytes()).await,
             false => http.post(&format!("{target}&from={}", escaped(from)), b"").await,
         };
         let why = match answer {
-            // 0.3.0 reads no body.
-            Ok(answer) if answer.status == 400 && is_in_body && from.len() <= POSITION_IN_URL_MAX => {
-                is_in_body = false;
-                continue;
-            }
             Ok(answer) if answer.status == 400 => bail!("{}", answer.message()),
             Ok(answer) if answer.status >= 500 => answer.refusal(),
             Ok(answer) => {

@@ -226,7 +226,7 @@ async fn exercise(
     }
     if program.is_some() && signal.is_terminated() {
         let remark = "the run was interrupted, so it says little about the program";
-        // Scripts from before `--check` end their runs with a signal, and expect a pass.
+        // Without `--check`, a signal is an ordinary way to end a run.
         match check {
             Some(_) => report.fail("run", remark),
             None => report.notes.push(remark.to_owned()),

@@ -78,26 +78,18 @@ impl Search {
         if parts.is_empty() { String::new() } else { format!(" and routed copies ({})", parts.join(", ")) }
     }
 
-    /// What `total` promoted messages have been waiting for.
-    pub(super) fn delays(&self, total: u64) -> String {
-        let unknown = total.saturating_sub(self.retries).saturating_sub(self.scheduled);
+    /// What the promoted messages have been waiting for.
+    pub(super) fn delays(&self) -> String {
         let shown = |count: u64| grouped(count as f64);
         let mut text =
             format!("{} waiting for a retry, {} scheduled", shown(self.retries), shown(self.scheduled));
-        text.extend(
-            (unknown > 0).then(|| format!(", {} of either kind where 0.4.0 has counted", shown(unknown))),
-        );
         text.extend((self.scheduled > 0 && self.retries > 0).then_some(" (--retrying takes only retries)"));
         text
     }
 
     /// A clause for each node that has not answered.
     pub(super) fn gaps(&self) -> impl Iterator<Item = String> {
-        self.missing.iter().map(|Missing { at, why }| {
-            let why =
-                if why.starts_with("runs ") { table::printable(why) } else { "did not respond".to_owned() };
-            format!("{at} {why}, so its part is missing")
-        })
+        self.missing.iter().map(|Missing { at, .. }| format!("{at} did not respond, so its part is missing"))
     }
 
     /// Name those nodes on standard error.

@@ -29,7 +29,7 @@ impl Default for Retries {
 }
 
 impl Retries {
-    /// Read the options. A wrong value is only warned of: released versions have started with any.
+    /// Read the options. A wrong value is only warned of, and leaves the default.
     pub(super) fn of(options: &Options) -> Self {
         fn usable<T>(read: anyhow::Result<Option<T>>) -> Option<T> {
             read.inspect_err(|error| remark!("bruit: {error}; it has no effect")).ok().flatten()

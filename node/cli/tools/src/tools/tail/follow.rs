@@ -128,12 +128,6 @@ impl View<'_> {
         let answer: Page = serde_json::from_value(answer.json()?).with_context(|| {
             format!("the node at {} does not respond as a node of bruit does", http.address())
         })?;
-        if self.only.is_some() && answer.only.is_none() {
-            bail!(
-                "the node at {} runs an earlier release, which does not know --only, or this condition",
-                http.address()
-            );
-        }
         self.after = Some(answer.after.clone());
         Ok(Some(answer))
     }

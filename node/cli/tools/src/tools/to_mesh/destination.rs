@@ -159,9 +159,7 @@ impl Sender {
             return nsq::put_publish(client.out(), self.topic.as_str(), &content.to_published());
         }
         if !content.headers.is_empty() && !std::mem::replace(&mut self.has_warned, true) {
-            remark!(
-                "bruit: a destination is an nsqd or an earlier release, and gets messages without their headers"
-            );
+            remark!("bruit: a destination is an nsqd, and gets messages without their headers");
         }
         nsq::put_publish(client.out(), self.topic.as_str(), body);
     }
