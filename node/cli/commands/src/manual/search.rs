@@ -156,7 +156,7 @@ fn is_history(section: &Section) -> bool {
     section.page.name == CHANGELOG.name || names_a_release(section.heading)
 }
 
-/// Whether a text has a version such as `1.2.3` or `v1.2`.
+/// Whether a text has a version that the changelog lists, with or without its last number.
 fn names_a_release(text: &str) -> bool {
     let numbers =
         text.split(|c: char| !c.is_ascii_digit() && c != '.').map(|number| number.trim_end_matches('.'));
