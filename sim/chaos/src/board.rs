@@ -285,7 +285,7 @@ impl Conditions {
     }
 
     fn delays_of(&self, node: usize) -> impl Iterator<Item = &Fault> {
-        self.faults.values().filter(move |fault| fault.kind == Kind::Delay && fault.nodes().contains(&node))
+        self.faults.values().filter(move |fault| fault.kind.delays() && fault.nodes().contains(&node))
     }
 
     /// What each thread of a node gets, if its host is slow.
@@ -322,7 +322,7 @@ impl Conditions {
 
     /// How late the node's answers are on a connection.
     pub(crate) fn delay(&self, connection: u64) -> Duration {
-        self.on_client(connection).filter(|fault| fault.kind == Kind::Delay).map(|fault| fault.by).sum()
+        self.on_client(connection).filter(|fault| fault.kind.delays()).map(|fault| fault.by).sum()
     }
 
     fn on_client(&self, connection: u64) -> impl Iterator<Item = &Fault> {

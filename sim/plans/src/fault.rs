@@ -5,7 +5,6 @@ mod detail;
 mod kind;
 mod parse;
 mod policies;
-mod variant;
 
 use std::{fmt, time::Duration};
 
@@ -13,14 +12,12 @@ use bruit_access::http_client::escaped;
 use bruit_policy::Policy;
 use bruit_wire::{parse_duration, show_duration};
 
+pub(crate) use self::kind::KINDS;
 pub use self::{
     aim::{Aim, Part},
-    parse::Scope,
-    variant::{Variant, verbs},
-};
-pub use self::{
     detail::{Access, Detail, Rate},
     kind::Kind,
+    parse::Scope,
 };
 use crate::{bit_rate::BitRate, cpu_share::CpuShare};
 
@@ -103,9 +100,7 @@ impl Address {
 pub struct Fault {
     /// When it begins.
     pub at: Duration,
-    /// A verb that has no kind of its own, such as `declare`, has the one that it is most like.
     pub kind: Kind,
-    pub variant: Option<Variant>,
     /// The target as it was written.
     pub name: String,
     pub target: Target,
@@ -121,6 +116,8 @@ pub struct Fault {
     /// What it sets or declares, and whether with `force`.
     pub policies: Vec<Policy>,
     pub is_forced: bool,
+    /// Whether the channel that it declares does not exist until then.
+    pub is_new: bool,
     /// The requests that follow, each as soon as the one before has been answered.
     pub then: Vec<Self>,
     /// How many of a hundred datagrams from its nodes are lost.
@@ -187,7 +184,7 @@ impl Kind {
                 matches!(self, Self::Partition | Self::Disconnect | Self::Delay)
             }
             Target::Queue(queue) => match self {
-                Self::Empty | Self::Delete | Self::Pause => true,
+                Self::Empty | Self::Delete | Self::Pause | Self::Declare | Self::Set | Self::Promote => true,
                 Self::Publish | Self::Import | Self::Cancel => queue.channel.is_none(),
                 _ => queue.channel.is_some(),
             },
@@ -211,7 +208,6 @@ impl Fault {
         Self {
             at,
             kind,
-            variant: None,
             name: name.to_owned(),
             target,
             beyond: Beyond::Others,
@@ -222,6 +218,7 @@ impl Fault {
             after: Duration::ZERO,
             policies: Vec::new(),
             is_forced: false,
+            is_new: false,
             then: Vec::new(),
             losing: 0,
             link_rate: None,
@@ -234,11 +231,6 @@ impl Fault {
             excuses_stranded: false,
             address: None,
         }
-    }
-
-    pub(crate) fn verb(&self) -> &'static str {
-        let mut alike = verbs().filter(|(_, _, variant)| *variant == self.variant);
-        alike.find(|(_, kind, _)| self.variant.is_some() || *kind == self.kind).map_or("", |(verb, ..)| verb)
     }
 
     /// The fault itself, and the requests that follow it.
@@ -272,24 +264,20 @@ impl Fault {
         matches!(self.kind, Kind::Restore | Kind::Clone) || self.original().is_some()
     }
 
-    pub fn is_replace(&self) -> bool {
-        self.variant == Some(Variant::Replace)
+    /// Whether it is a `create`, or a `declare` that is `as new`.
+    pub(crate) fn creates(&self) -> bool {
+        self.kind == Kind::Create || self.is_new
     }
 
     /// Whether hosts fall silent, without closing their connections.
     pub fn cuts_power(&self) -> bool {
-        matches!(self.kind, Kind::PowerOff | Kind::Destroy) && !self.is_replace()
+        matches!(self.kind, Kind::PowerOff | Kind::Destroy)
     }
 
     /// Whether the plan itself may be taking a message's last copy, and does not say which.
     pub(crate) fn is_reckless(&self) -> bool {
         let is_careful = self.when_safe || self.excuses_lone_oks || self.excuses_stranded;
         self.kind.harms_disk() && self.kind != Kind::Drain && !is_careful
-    }
-
-    /// Whether it is over at once, unless it says otherwise.
-    fn is_brief(&self) -> bool {
-        self.kind.is_brief() || self.is_replace()
     }
 
     /// The fault with its time, as a plan has it.
@@ -361,8 +349,13 @@ impl Fault {
             Kind::Import => "is imported again",
             Kind::Skip => "skips its backlog",
             Kind::Cancel => "has its scheduled messages cancelled",
+            Kind::Declare => "is declared",
+            Kind::Set => "gets another policy",
+            Kind::Promote => "has its scheduled messages promoted",
+            Kind::Throttle => "has a slow link",
+            Kind::SlowCpu => "is short of CPU",
+            Kind::Replace => "is stopped and replaced",
         };
-        let what = self.variant.map_or(what, Variant::predicate);
         match self.name.as_str() {
             queue if self.kind.is_of_queues() => format!("{queue} {what}"),
             "all" => format!("every node {what}"),
@@ -415,9 +408,6 @@ impl Fault {
 
     /// What a client should do about it.
     pub const fn advice(&self) -> &'static str {
-        if let Some(variant) = self.variant {
-            return variant.advice();
-        }
         match (self.kind, &self.target) {
             (Kind::Restart | Kind::Kill | Kind::PowerOff, Target::Buffer(_)) => {
                 "Publish again whatever had no OK. The last messages may be forwarded twice."
@@ -468,6 +458,15 @@ impl Fault {
             (Kind::Pause, _) => "No message comes. Keep answering heartbeats.",
             (Kind::Skip | Kind::Cancel, _) => "Messages that were waiting never come.",
             (Kind::Expire, _) => "Messages that wait for longer are dropped.",
+            (Kind::Declare | Kind::Set, _) => "The new policy also applies to messages that are waiting.",
+            (Kind::Promote, _) => "Scheduled messages and retries come early.",
+            (Kind::Throttle, _) => {
+                "OK is late, and so are the messages of other nodes. Allow 5 s for a publish."
+            }
+            (Kind::SlowCpu, _) => {
+                "The more the node is asked, the later it responds. Back off before a retry."
+            }
+            (Kind::Replace, _) => "Reconnect to another node, and look up nodes again from time to time.",
         }
     }
 }
@@ -475,7 +474,7 @@ impl Fault {
 /// The fault without its time.
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.verb(), self.name)?;
+        write!(f, "{} {}", self.kind.verb(), self.name)?;
         match &self.beyond {
             Beyond::From(side) => write!(f, " from {}", side.name)?,
             Beyond::To(side) => write!(f, " to {}", side.name)?,
@@ -508,13 +507,13 @@ impl fmt::Display for Fault {
         if self.losing > 0 {
             write!(f, " losing {}%", self.losing)?;
         }
-        if !(self.lasts.is_zero() && self.is_brief()) {
+        if !(self.lasts.is_zero() && self.kind.is_brief()) {
             write!(f, " for {}", show_duration(self.lasts))?;
         }
         if self.when_safe {
             write!(f, " when safe")?;
         }
-        if self.variant == Some(Variant::Declare) && self.kind == Kind::Create {
+        if self.is_new {
             write!(f, " as new")?;
         }
         if self.is_forced {

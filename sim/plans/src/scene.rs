@@ -7,7 +7,7 @@ use bruit_wire::nsq::MessageView;
 use crate::{
     attempts::{DedupeKey, FifoKeys},
     evidence::Evidence,
-    fault::{Fault, Queue, Variant},
+    fault::{Fault, Kind, Queue},
     ledger::{Id, Ledger, Outage, Party, Publish, Shutdown, fingerprint},
     operations::{Operation, Verb},
     plan::{Mode, Plan},
@@ -44,7 +44,7 @@ impl Scene {
             ledger.operations.extend(request_of(fault));
             for node in fault.nodes().iter().filter(|_| fault.kind.stops()) {
                 let shutdown = Shutdown { fault: position, node: *node, took: from_ms..=from_ms };
-                ledger.shutdowns.extend(fault.is_replace().then_some(shutdown));
+                ledger.shutdowns.extend((fault.kind == Kind::Replace).then_some(shutdown));
                 let (node, kind) = (plan.nodes[*node].0.clone(), fault.kind);
                 ledger.outages.push(Outage { node, kind, from_ms, failover_ms: None, until_ms: Some(end) });
             }
@@ -127,11 +127,11 @@ impl Scene {
 
 /// The record of a `set`, `declare` or `promote` that all nodes have followed at once.
 fn request_of(fault: &Fault) -> Option<Operation> {
-    let verb = match fault.variant? {
-        Variant::Declare => Verb::Create,
-        Variant::Set => Verb::Set,
-        Variant::Promote => Verb::Promote,
-        Variant::Throttle | Variant::SlowCpu | Variant::Replace => return None,
+    let verb = match fault.kind {
+        Kind::Declare => Verb::Create,
+        Kind::Set => Verb::Set,
+        Kind::Promote => Verb::Promote,
+        _ => return None,
     };
     let (node, at) = (fault.asked.as_ref().map_or(0, |it| it.nodes[0]), fault.at.as_millis() as u64);
     let asked = Operation::new(verb, Queue::named(&fault.name), node, at);

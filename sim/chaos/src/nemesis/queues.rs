@@ -18,7 +18,7 @@ use super::{
 use crate::{
     binary,
     evidence::Pause,
-    fault::{Api, Fault, Kind, Queue, Variant},
+    fault::{Api, Fault, Kind, Queue},
     json::{list, text},
     leftovers,
     load::{self, Publisher},
@@ -72,11 +72,9 @@ impl Nemesis {
             };
             let queue = Queue::named(&step.name);
             let outcome = match step.kind {
-                _ if step.variant == Some(Variant::Declare) => self.declare(step, node).await,
-                _ if step.variant == Some(Variant::Set) => self.set(step, node).await,
-                _ if step.variant == Some(Variant::Promote) => {
-                    self.request(Verb::Promote, &queue, node, None).await
-                }
+                Kind::Declare => self.declare(step, node).await,
+                Kind::Set => self.set(step, node).await,
+                Kind::Promote => self.request(Verb::Promote, &queue, node, None).await,
                 Kind::Publish => {
                     Ok(self.publish_everywhere(&queue.topic, &format!("{position}.{place}")).await)
                 }

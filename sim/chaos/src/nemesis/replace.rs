@@ -46,7 +46,8 @@ impl Nemesis {
         let down_ms = outages().find(|it| it.until_ms.is_none()).map(|it| it.from_ms);
 
         let has_missed = |since_ms: u64| {
-            let mut without_disk = outages().filter(|it| matches!(it.kind, Kind::Drain | Kind::Destroy));
+            let mut without_disk =
+                outages().filter(|it| matches!(it.kind, Kind::Drain | Kind::Destroy | Kind::Replace));
             without_disk.any(|it| it.until_ms.is_none_or(|back_ms| back_ms >= since_ms))
                 || ledger.operations.iter().any(|request| request.sent >= since_ms)
         };
@@ -54,14 +55,14 @@ impl Nemesis {
     }
 
     pub(super) async fn replace_hosts(&self, strike: &Strike<'_>, mut nodes: Held<'_>) -> Result<()> {
-        let told_ms = self.note_outage(&nodes, Kind::Destroy);
+        let told_ms = self.note_outage(&nodes, strike.fault.kind);
         try_join_all(nodes.iter_mut().map(|node| self.remove_host(strike, node, told_ms))).await?;
         self.endure(strike).await;
         self.end_outage(nodes).await
     }
 
     async fn remove_host(&self, strike: &Strike<'_>, node: &mut Node, told_ms: u64) -> Result<()> {
-        if strike.fault.is_replace() {
+        if strike.fault.kind == Kind::Replace {
             let has_ended = node.shut_down(GRACE).await?;
             let (name, now) = (self.name_of(node.position), self.board.clock());
             let how = if has_ended { "has stopped" } else { "is killed" };

@@ -130,7 +130,7 @@ impl Nemesis {
         }
         let others =
             |node: &usize| !fault.nodes().contains(node) && self.board.plan.config_of(*node).copies.hold;
-        if fault.is_replace() && !self.board.now.lock().running.keys().any(others) {
+        if fault.kind == Kind::Replace && !self.board.now.lock().running.keys().any(others) {
             return Err("no node that keeps copies would be left".to_owned());
         }
         // A clone takes the place of an original that does not answer it.
@@ -157,7 +157,7 @@ impl Nemesis {
         }
         // The mesh promises nothing if it keeps one copy, or if all copies go at once and without a warning.
         let is_hit = |host: &&str| fault.nodes().iter().any(|node| self.name_of(*node) == *host);
-        if fault.kind.harms_disk() && !fault.is_replace() && hosts.iter().all(is_hit) {
+        if fault.kind.harms_disk() && fault.kind != Kind::Replace && hosts.iter().all(is_hit) {
             return Err(format!("no replica of {name} would be left"));
         }
         Ok(())

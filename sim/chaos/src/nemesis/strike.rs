@@ -166,7 +166,7 @@ impl Nemesis {
         }
         match fault.kind {
             Kind::Drain => self.check_drain(fault),
-            Kind::Destroy if fault.excuses_stranded => self.check_other_disk(fault),
+            Kind::Replace if fault.excuses_stranded => self.check_other_disk(fault),
             Kind::Backup | Kind::Restore | Kind::Clone | Kind::Damage => self.check_disks(fault),
             kind if kind.is_of_queues() => self.node_to_ask(fault).map(drop),
             _ => Ok(()),
@@ -218,7 +218,7 @@ impl Nemesis {
                 self.harm_buffer(producer, strike).await?
             }
             (Kind::Restart, Target::Nodes(_)) => self.restart_in_turn(strike, held).await?,
-            (Kind::Destroy, Target::Nodes(_)) => self.replace_hosts(strike, held).await?,
+            (Kind::Destroy | Kind::Replace, Target::Nodes(_)) => self.replace_hosts(strike, held).await?,
             (Kind::Drain, _) => self.drain(strike).await?,
             (Kind::Add, _) => self.join(strike).await?,
             (Kind::Backup, _) => self.back_up(fault)?,

@@ -209,7 +209,7 @@ fn may_lack_majority(schedule: &Schedule<'_>, period: &Period) -> bool {
     let keepers = || (0..plan.nodes.len()).filter(|node| plan.config_of(*node).copies.hold);
     let is_silent = |node: &usize| {
         let hits = |it: &Fault| {
-            let says_goodbye = it.is_replace() || matches!(it.kind, Kind::Restart | Kind::Drain | Kind::Add);
+            let says_goodbye = matches!(it.kind, Kind::Replace | Kind::Restart | Kind::Drain | Kind::Add);
             it.nodes().contains(node) && !says_goodbye
         };
         !schedule.is_well(*node, period) && schedule.any(period, hits)

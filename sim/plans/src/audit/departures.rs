@@ -44,7 +44,7 @@ impl Aftermath {
 
 /// Whether a host has been destroyed or replaced by `at`.
 pub(super) fn has_any(schedule: &Schedule<'_>, at: u64) -> bool {
-    schedule.any(&(0..=at), |fault| fault.kind == Kind::Destroy)
+    schedule.any(&(0..=at), |fault| fault.kind.destroys())
 }
 
 /// Whether hosts have gone, and the run fails the check `lost`. An alarm is true then.
@@ -63,7 +63,7 @@ pub(super) fn why_loss_is_reported(schedule: &Schedule<'_>, at: u64) -> Option<E
         matches!(fault.kind, Kind::Kill | Kind::PowerOff) && fault.nodes().iter().any(outlasts)
     };
     let may_lose = |fault: &Fault| {
-        let is_gone = fault.kind == Kind::Destroy || is_forgotten(fault);
+        let is_gone = fault.kind.destroys() || is_forgotten(fault);
         fault.sets_disk_back() || (is_gone && !is_harmless(schedule, fault))
     };
     first_excuse! {
@@ -76,7 +76,7 @@ pub(super) fn why_loss_is_reported(schedule: &Schedule<'_>, at: u64) -> Option<E
 
 /// Whether a fault may keep nodes from telling each other what they have. A node that is told to stop has the time for that.
 fn hinders(fault: &Fault) -> bool {
-    !fault.nodes().is_empty() && !fault.is_replace() && !matches!(fault.kind, Kind::Backup | Kind::Clock)
+    !fault.nodes().is_empty() && !matches!(fault.kind, Kind::Replace | Kind::Backup | Kind::Clock)
 }
 
 /// Whether the hosts of a `destroy` or a `replace` have gone in a way that loses nothing, and the others can know that.
@@ -86,7 +86,7 @@ fn is_harmless(schedule: &Schedule<'_>, fault: &Fault) -> bool {
     if !plan.topics.iter().all(is_copied) || plan.binaries().next().is_some() {
         return false;
     }
-    if fault.is_replace() {
+    if fault.kind == Kind::Replace {
         let is_its = |it: &&Shutdown| ledger.faults.get(&it.fault).is_some_and(|(other, _)| other == fault);
         return !ledger.shutdowns.iter().filter(is_its).any(|it| is_stranded(plan, ledger, it));
     }
@@ -96,15 +96,17 @@ fn is_harmless(schedule: &Schedule<'_>, fault: &Fault) -> bool {
     schedule.is_quick()
         && plan.config_of(node).copies.others_synced() > 0
         && schedule.candidates(node, &(at..=at)).next().is_some()
-        && !schedule
-            .any(&before(at, HEAL_MS), |other| is_other(other) && (hinders(other) || other.is_replace()))
+        && !schedule.any(&before(at, HEAL_MS), |other| {
+            is_other(other) && (hinders(other) || other.kind == Kind::Replace)
+        })
         && !schedule.any(&(at..=at + HEAL_MS), |other| is_other(other) && hinders(other))
 }
 
 /// How long the nodes may go on knowing of former hosts, if there are any and a run can wait for that.
 fn forgetting_ms(schedule: &Schedule<'_>) -> Option<u64> {
     let Schedule { plan, ledger, .. } = schedule;
-    let has_former_hosts = ledger.outages.iter().any(|it| matches!(it.kind, Kind::Destroy | Kind::Drain));
+    let has_former_hosts =
+        ledger.outages.iter().any(|it| matches!(it.kind, Kind::Destroy | Kind::Replace | Kind::Drain));
     let forget_after = plan.longest_forget_after();
     // Older releases ignore the setting.
     let is_judged = has_former_hosts && forget_after <= FORGET_AFTER_MAX && plan.binaries().next().is_none();
@@ -127,8 +129,7 @@ fn why_remembered(schedule: &Schedule<'_>) -> Option<Excuse> {
 /// Whether as many hosts have vanished as there are nodes that keep copies. Those cannot tell that from a partition.
 fn may_look_outvoted(schedule: &Schedule<'_>) -> bool {
     let keeps_copies = |node: &usize| schedule.plan.config_of(*node).copies.hold;
-    let stays_listed =
-        |it: &Fault| it.kind == Kind::Destroy && it.cuts_power() && it.address != Some(Address::Same);
+    let stays_listed = |it: &Fault| it.kind == Kind::Destroy && it.address != Some(Address::Same);
     let faults = schedule.during(&(0..=u64::MAX)).filter(|(fault, _)| stays_listed(fault));
     let vanished = faults.flat_map(|(fault, _)| fault.nodes()).filter(|node| keeps_copies(node));
     vanished.count() >= (0..schedule.plan.nodes.len()).filter(keeps_copies).count().max(1)
@@ -136,7 +137,7 @@ fn may_look_outvoted(schedule: &Schedule<'_>) -> bool {
 
 /// Whether a node has stopped while no other was well, since the first host went. Nodes keep a host's `forget_after` in memory.
 fn may_not_know_the_time(schedule: &Schedule<'_>) -> bool {
-    let outages = schedule.ledger.outages.iter().skip_while(|it| it.kind != Kind::Destroy);
+    let outages = schedule.ledger.outages.iter().skip_while(|it| !it.kind.destroys());
     outages
         .map(|it| before(it.from_ms, KNOWN_AFTER_MS))
         .any(|lately| !(0..schedule.plan.nodes.len()).any(|node| schedule.is_well(node, &lately)))

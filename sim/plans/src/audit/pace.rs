@@ -35,7 +35,16 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
 fn is_disturbed(schedule: &Schedule<'_>, period: &Period) -> bool {
     let lately = period.start().saturating_sub(REJOIN_MS)..=*period.end();
     schedule.any(&lately, |fault| {
-        matches!(fault.kind, Kind::Partition | Kind::Stall | Kind::HangDisk | Kind::Delay | Kind::Clone)
+        matches!(
+            fault.kind,
+            Kind::Partition
+                | Kind::Stall
+                | Kind::HangDisk
+                | Kind::Delay
+                | Kind::Throttle
+                | Kind::SlowCpu
+                | Kind::Clone
+        )
     })
 }
 

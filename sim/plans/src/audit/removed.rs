@@ -135,7 +135,7 @@ impl Comeback<'_> {
         let around = self.answered..=self.answered + transit_ms;
         let relay = self.message.steps.first().and_then(|step| self.schedule.position(&step.party.node));
         let held_until = self.schedule.during(&around).map(|(fault, lasts)| match fault.kind {
-            Kind::Delay => self.answered + 2 * fault.by.as_millis() as u64,
+            Kind::Delay | Kind::Throttle | Kind::SlowCpu => self.answered + 2 * fault.by.as_millis() as u64,
             Kind::Stall if relay.is_some_and(|node| fault.nodes().contains(&node)) => *lasts.end(),
             Kind::Partition | Kind::Stall if fault.hits_consumers_of(self.queue) => *lasts.end(),
             _ => self.answered,
@@ -185,9 +185,13 @@ impl Comeback<'_> {
             Kind::Partition => fault.separates(asked, node) || fault.separates(node, asked),
             Kind::Stall => fault.nodes().contains(&node) || fault.nodes().contains(&asked),
             // These may or may not hold a node up for too long, and the answer tells.
-            Kind::Delay | Kind::SlowDisk | Kind::HangDisk | Kind::FailDisk | Kind::FillDisk => {
-                self.removal.missing.contains(&node)
-            }
+            Kind::Delay
+            | Kind::Throttle
+            | Kind::SlowCpu
+            | Kind::SlowDisk
+            | Kind::HangDisk
+            | Kind::FailDisk
+            | Kind::FillDisk => self.removal.missing.contains(&node),
             _ => false,
         };
         let is_member = node == asked

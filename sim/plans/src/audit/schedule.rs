@@ -164,7 +164,9 @@ impl<'a> Schedule<'a> {
     /// Whether a node has gone with its disk during `period`, so that an empty one takes its place.
     pub(super) fn is_replaced(&self, node: usize, period: &Period) -> bool {
         let mut outages = self.ledger.outages.iter().filter(|outage| outage.node == self.name(node));
-        outages.any(|it| matches!(it.kind, Kind::Drain | Kind::Destroy) && period.contains(&it.from_ms))
+        outages.any(|it| {
+            matches!(it.kind, Kind::Drain | Kind::Destroy | Kind::Replace) && period.contains(&it.from_ms)
+        })
     }
 
     /// What puts the messages of a `topic/channel` into lines, if anything does.
@@ -289,9 +291,13 @@ impl<'a> Schedule<'a> {
     /// Whether nothing happened to the nodes during `period`. Some may have been down all along.
     pub(super) fn is_steady(&self, period: &Period) -> bool {
         let disturbs = |fault: &Fault| match fault.kind {
-            Kind::Backup | Kind::Restart | Kind::Kill | Kind::PowerOff | Kind::Destroy | Kind::Restore => {
-                false
-            }
+            Kind::Backup
+            | Kind::Restart
+            | Kind::Kill
+            | Kind::PowerOff
+            | Kind::Destroy
+            | Kind::Replace
+            | Kind::Restore => false,
             Kind::Clock => false,
             _ => !fault.nodes().is_empty(),
         };

@@ -32,9 +32,17 @@ pub enum Kind {
     Import,
     Skip,
     Cancel,
+    Declare,
+    Set,
+    Promote,
+    Throttle,
+    SlowCpu,
+    /// A `destroy` after SIGTERM.
+    Replace,
 }
 
-pub(super) const KINDS: [(&str, Kind); 30] = [
+/// Every verb of a plan's faults.
+pub(crate) const KINDS: [(&str, Kind); 36] = [
     ("restart", Kind::Restart),
     ("kill", Kind::Kill),
     ("power-off", Kind::PowerOff),
@@ -65,15 +73,33 @@ pub(super) const KINDS: [(&str, Kind); 30] = [
     ("import", Kind::Import),
     ("skip", Kind::Skip),
     ("cancel", Kind::Cancel),
+    ("declare", Kind::Declare),
+    ("set", Kind::Set),
+    ("promote", Kind::Promote),
+    ("throttle", Kind::Throttle),
+    ("slow-cpu", Kind::SlowCpu),
+    ("replace", Kind::Replace),
 ];
 
 impl Kind {
+    pub fn verb(self) -> &'static str {
+        KINDS.iter().find(|(_, kind)| *kind == self).map_or("", |(verb, _)| verb)
+    }
+
+    /// Whether a host goes for good without a drain, and an empty one follows it.
+    pub const fn destroys(self) -> bool {
+        matches!(self, Self::Destroy | Self::Replace)
+    }
+
+    /// Whether the packets of its target come late.
+    pub const fn delays(self) -> bool {
+        matches!(self, Self::Delay | Self::Throttle | Self::SlowCpu)
+    }
+
     /// Whether the fault ends a process.
     pub const fn stops(self) -> bool {
-        matches!(
-            self,
-            Self::Restart | Self::Kill | Self::PowerOff | Self::Destroy | Self::Drain | Self::Restore
-        )
+        self.destroys()
+            || matches!(self, Self::Restart | Self::Kill | Self::PowerOff | Self::Drain | Self::Restore)
     }
 
     pub(crate) const fn slows(self) -> bool {
@@ -82,7 +108,7 @@ impl Kind {
 
     /// Whether a node loses some or all of what is on its disk.
     pub const fn harms_disk(self) -> bool {
-        matches!(self, Self::Destroy | Self::Restore | Self::Damage | Self::Drain)
+        self.destroys() || matches!(self, Self::Restore | Self::Damage | Self::Drain)
     }
 
     /// Whether the fault is a request about a topic or a channel.
@@ -100,12 +126,16 @@ impl Kind {
                 | Self::Import
                 | Self::Skip
                 | Self::Cancel
+                | Self::Declare
+                | Self::Set
+                | Self::Promote
         )
     }
 
     /// Whether the fault is over at once, unless it says otherwise.
     pub(super) const fn is_brief(self) -> bool {
-        matches!(self, Self::Restart | Self::Kill | Self::Restore | Self::Delete) || !self.takes_for()
+        matches!(self, Self::Restart | Self::Kill | Self::Restore | Self::Delete | Self::Replace)
+            || !self.takes_for()
     }
 
     pub(super) const fn takes_for(self) -> bool {

@@ -8,9 +8,9 @@ use std::{
 use bruit_wire::{parse_duration, show_duration};
 
 use super::{
-    Address, Aim, Api, Beyond, Detail, Fault, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, Variant,
+    Address, Aim, Api, Beyond, Detail, Fault, KINDS, Kind, Queue, Rate, SQS_CHANNEL, Side, Target,
     detail::{LONE_OKS_EXCUSED, STRANDED_EXCUSED},
-    policies, time, unknown, verbs,
+    policies, time, unknown,
 };
 use crate::{bit_rate::BitRate, cpu_share::CpuShare};
 
@@ -73,32 +73,29 @@ impl Fault {
         let [verb, name, clauses @ ..] = words else {
             return Err("write when, what and whom, such as \"10s kill n1 for 5s\"".to_owned());
         };
-        let known = verbs().find(|(known, ..)| known == verb);
-        let (_, kind, variant) =
-            known.ok_or_else(|| unknown("fault", verb, verbs().map(|(known, ..)| known)))?;
+        let known = KINDS.into_iter().find(|(known, _)| known == verb);
+        let (_, kind) =
+            known.ok_or_else(|| unknown("fault", verb, KINDS.into_iter().map(|(known, _)| known)))?;
         let left = scope.length.checked_sub(at).filter(|left| !left.is_zero());
         let left = left.ok_or_else(|| format!("the plan ends after {}", show_duration(scope.length)))?;
 
-        let target = match variant {
-            Some(Variant::Set) if scope.sources.iter().any(|it| it == name) => {
-                Target::Queue(Queue::named(name))
-            }
+        let target = match kind {
+            Kind::Set if scope.sources.iter().any(|it| it == name) => Target::Queue(Queue::named(name)),
             _ if kind.is_of_queues() => scope.queue(name)?,
             _ => scope.targets(name)?,
         };
-        if matches!(variant, None | Some(Variant::Replace)) && !kind.applies_to(&target) {
-            return Err(format!("{verb} does not apply to {name}"));
-        }
-
-        let is_throttle = variant == Some(Variant::Throttle);
-        let is_slow_cpu = variant == Some(Variant::SlowCpu);
+        let is_throttle = kind == Kind::Throttle;
+        let is_slow_cpu = kind == Kind::SlowCpu;
         if (is_throttle || is_slow_cpu) && !matches!(target, Target::Nodes(_) | Target::AnyNode) {
             let limited = if is_throttle { "a line" } else { "a CPU" };
             return Err(format!("{verb} does not apply to {name}: only nodes have {limited}"));
         }
+        if !kind.applies_to(&target) {
+            return Err(format!("{verb} does not apply to {name}"));
+        }
 
-        let mut fault = Self { variant, ..Self::new(at, kind, name, target) };
-        fault.lasts = if fault.is_brief() { Duration::ZERO } else { left };
+        let mut fault = Self::new(at, kind, name, target);
+        fault.lasts = if kind.is_brief() { Duration::ZERO } else { left };
         if kind == Kind::Partition && scope.names.get("all") == Some(&fault.target) {
             fault.beyond = Beyond::EachOther;
         }
@@ -119,7 +116,7 @@ impl Fault {
             return Err(format!("say to what share of a core, such as \"{verb} {name} to 2%\""));
         }
         let is_weather = fault.losing > 0 || matches!(fault.detail, Detail::Datagrams { .. });
-        if kind.takes_by() && fault.by.is_zero() && !is_weather && !is_throttle && !is_slow_cpu {
+        if kind.takes_by() && fault.by.is_zero() && !is_weather {
             let example = if kind == Kind::Clock { "-9s" } else { "80ms" };
             return Err(format!("say by how much, such as \"{verb} {name} by {example}\""));
         }
@@ -128,16 +125,18 @@ impl Fault {
 
     /// Read what `set` and `declare` have after `with`, where any word may be part of a value. Return the words before that.
     fn take_policies<'a>(&mut self, words: &'a [&'a str]) -> Result<&'a [&'a str], String> {
-        let Some(variant @ (Variant::Declare | Variant::Set)) = self.variant else { return Ok(words) };
+        if !matches!(self.kind, Kind::Declare | Kind::Set) {
+            return Ok(words);
+        }
         let (before, clause) =
             words.split_at(words.iter().position(|it| *it == "with").unwrap_or(words.len()));
         if let [.., "by", "force"] | [.., "as", "new"] | [.., "at", _] = clause {
             return Err("\"with\" has to be the last clause".to_owned());
         }
         if let [_, assignments @ ..] = clause {
-            self.policies = policies::parse(variant, &self.name, &assignments.join(" "))?;
+            self.policies = policies::parse(self.kind, &self.name, &assignments.join(" "))?;
         }
-        if variant == Variant::Set && self.policies.len() != 1 {
+        if self.kind == Kind::Set && self.policies.len() != 1 {
             return Err(format!("name one policy, as in \"set {} with NAME=VALUE\"", self.name));
         }
         Ok(before)
@@ -146,16 +145,13 @@ impl Fault {
     /// Apply a clause. Return false if this fault takes no such clause.
     fn take_clause(&mut self, word: &str, value: &str, scope: &Scope<'_>) -> Result<bool, String> {
         let is_of_nodes = matches!(self.target, Target::Nodes(_) | Target::AnyNode);
-        let is_declaration = self.variant == Some(Variant::Declare);
-        let is_throttle = self.variant == Some(Variant::Throttle);
-        let is_slow_cpu = self.variant == Some(Variant::SlowCpu);
+        let is_declaration = self.kind == Kind::Declare;
         match (word, value) {
             (_, "") => return Ok(false),
             ("for", lasts) if self.kind.takes_for() => self.lasts = time(lasts)?,
-            ("to", rate) if is_throttle => self.link_rate = Some(BitRate::parse(rate)?),
-            ("to", share) if is_slow_cpu => self.cpu_share = Some(CpuShare::parse(share)?),
-            ("by" | "losing" | "with", _) if is_throttle || is_slow_cpu => return Ok(false),
-            ("as", "new") if is_declaration && self.name.contains('/') => self.kind = Kind::Create,
+            ("to", rate) if self.kind == Kind::Throttle => self.link_rate = Some(BitRate::parse(rate)?),
+            ("to", share) if self.kind == Kind::SlowCpu => self.cpu_share = Some(CpuShare::parse(share)?),
+            ("as", "new") if is_declaration && self.name.contains('/') => self.is_new = true,
             ("by", "force") if is_declaration => self.is_forced = true,
             ("by", by) if self.kind == Kind::Clock => {
                 let back = by.strip_prefix('-');
@@ -180,7 +176,6 @@ impl Fault {
                 let percent = percent.filter(|percent| (1..=100).contains(percent));
                 self.losing = percent.ok_or("write a whole percentage, such as \"losing 5%\"")?;
             }
-            ("over", _) if is_declaration => return Ok(false),
             ("over", "nsq") if self.kind == Kind::Create => self.over = Api::Nsq,
             ("over", "sqs") if matches!(self.kind, Kind::Create | Kind::Empty | Kind::Delete) => {
                 if Queue::named(&self.name).channel.as_deref() != Some(SQS_CHANNEL) {
@@ -192,13 +187,13 @@ impl Fault {
                 let asked = scope.side(node).ok().filter(|side| side.nodes.len() == 1);
                 self.asked = Some(asked.ok_or_else(|| format!("{node} is not one of the plan's nodes"))?);
             }
-            ("at", words) if matches!(self.kind, Kind::Destroy | Kind::Drain) => {
+            ("at", words) if matches!(self.kind, Kind::Destroy | Kind::Replace | Kind::Drain) => {
                 let address = [Address::New, Address::Same].into_iter().find(|it| it.words() == words);
                 self.address = Some(address.ok_or("write \"at a new address\" or \"at the same address\"")?);
             }
             ("when", "safe") if is_of_nodes => self.when_safe = true,
-            ("with", STRANDED_EXCUSED) if self.is_replace() => self.excuses_stranded = true,
-            ("with", LONE_OKS_EXCUSED) if self.kind == Kind::Destroy && !self.is_replace() => {
+            ("with", STRANDED_EXCUSED) if self.kind == Kind::Replace => self.excuses_stranded = true,
+            ("with", LONE_OKS_EXCUSED) if self.kind == Kind::Destroy => {
                 self.excuses_lone_oks = true;
             }
             ("with", words)
@@ -278,7 +273,7 @@ fn beginning<'a>(words: &'a [&'a str]) -> Result<(Duration, &'a [&'a str]), Stri
 
 /// The words of the first fault, and those behind its `then`. A node may have that name, but no verb follows a node.
 fn split_at_then<'a>(words: &'a [&'a str]) -> (&'a [&'a str], &'a [&'a str]) {
-    let joins = |pair: &[&str]| pair[0] == "then" && verbs().any(|(verb, ..)| verb == pair[1]);
+    let joins = |pair: &[&str]| pair[0] == "then" && KINDS.iter().any(|(verb, _)| *verb == pair[1]);
     words.windows(2).position(joins).map_or((words, &[]), |at| (&words[..at], &words[at + 1..]))
 }
 
@@ -345,6 +340,8 @@ mod tests {
             ("set t with route:u=otherwise", "route:u=all"),
             ("declare t/c with only", "NAME=VALUE"),
             ("declare t as new", "does not take"),
+            ("declare t/c as new over nsq", "does not take"),
+            ("throttle n1 to 2Mbit/s losing 5%", "does not take"),
             ("clock n1 by -400d", "up to 365d"),
             ("create t", "does not apply"),
             ("delay all losing 101%", "percentage"),
@@ -358,6 +355,8 @@ mod tests {
         let late = read("5s create t/c then delete t/c").unwrap();
         assert!(!late.begins_with("t/c") && late.begins_with("t/sqs"));
         assert_eq!(late.first_requests().len() + 1, late.setup.len());
+        assert!(!read("5s declare t/c as new").unwrap().begins_with("t/c"));
+        assert!(read("5s declare t/c").unwrap().begins_with("t/c"));
         assert!(read("5s delete t/c then create t/c").unwrap().begins_with("t/c"));
     }
 }

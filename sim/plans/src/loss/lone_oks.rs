@@ -9,7 +9,7 @@ use bruit_config::Options;
 
 use crate::{
     attempts::Attempt,
-    fault::{Fault, Kind, Variant},
+    fault::{Fault, Kind},
     ledger::{Ledger, Publish},
     plan::{HEAL_MS, KNOWN_AFTER_MS, Plan},
 };
@@ -41,7 +41,7 @@ pub(crate) fn may_be_alone(plan: &Plan, ledger: &Ledger, owner: usize, publish: 
     // Its own disk is no reason: the others respond if they are asked.
     let hinders_copies = |fault: &Fault| match fault.kind {
         Kind::Clock => false,
-        Kind::HangDisk | Kind::FailDisk | Kind::Destroy => fault.nodes() != [owner],
+        Kind::HangDisk | Kind::FailDisk | Kind::Destroy | Kind::Replace => fault.nodes() != [owner],
         _ => !fault.nodes().is_empty(),
     };
     let mut earlier = ledger.faults.values().filter(|(it, _)| it.at.as_millis() as u64 <= publish.answered);
@@ -59,7 +59,7 @@ fn may_be_known_to_be_away(plan: &Plan, ledger: &Ledger, node: usize, publish: &
         let is_told = match fault.kind {
             Kind::Add => true,
             Kind::Restart | Kind::Drain => began <= publish.answered,
-            _ => began <= publish.answered && (is_soon_forgotten || fault.variant == Some(Variant::Replace)),
+            _ => began <= publish.answered && (is_soon_forgotten || fault.kind == Kind::Replace),
         };
         let outages = ledger.outages.iter().filter(|it| it.node == plan.nodes[node].0);
         let outages = outages.filter(|it| (began..=ended).contains(&it.from_ms));

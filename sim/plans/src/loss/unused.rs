@@ -95,7 +95,7 @@ fn hidden(plan: &Plan, ledger: &Ledger, queue: &str, node: usize) -> Vec<RangeIn
         let until = match fault.kind {
             Kind::Partition | Kind::Delay if fault.hits_consumers_of(queue) => end + NEWS_MS,
             Kind::Partition if may_be_outvoted(plan, ledger, node, &(began..=*end)) => end + REJOIN_MS,
-            Kind::Stall | Kind::Delay if is_hit => end + REJOIN_MS,
+            Kind::Stall | Kind::Delay | Kind::Throttle | Kind::SlowCpu if is_hit => end + REJOIN_MS,
             kind if kind.stops() && is_hit => began + NEWS_MS,
             _ => return None,
         };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bruit_policy::{STORE, is_route};
 
 use super::{Plan, Protocol, is_fifo, topic_of};
-use crate::fault::{Fault, verbs};
+use crate::fault::{Fault, KINDS};
 
 const PRODUCERS: [(&str, Protocol); 3] =
     [("nsq producer", Protocol::Nsq), ("http producer", Protocol::Http), ("sqs producer", Protocol::Sqs)];
@@ -46,9 +46,9 @@ impl Plan {
         });
         let others = OF_TOPICS.map(|(name, uses)| (name, uses(self, topic)));
 
-        let commands = verbs().filter(|(_, kind, _)| kind.is_of_queues()).map(|(verb, ..)| {
+        let commands = KINDS.into_iter().filter(|(_, kind)| kind.is_of_queues()).map(|(verb, kind)| {
             let mut requests = self.faults.iter().flat_map(Fault::steps);
-            (format!("{verb} command"), requests.any(|it| it.verb() == verb && it.is_about(queue)))
+            (format!("{verb} command"), requests.any(|it| it.kind == kind && it.is_about(queue)))
         });
         let named = policies.into_iter().chain(producers).chain(consumers).chain(others);
         named.map(|(name, is_used)| (name.to_owned(), is_used)).chain(commands).collect()

@@ -219,9 +219,8 @@ impl Plan {
     /// When a fault creates a `topic/channel` that does not exist until then. One that is deleted first is only made again.
     pub fn created_at(&self, queue: &str) -> Option<Duration> {
         let steps = self.faults.iter().flat_map(|fault| fault.steps().map(|step| (fault.at, step)));
-        let about =
-            steps.filter(|(_, it)| it.name == queue && matches!(it.kind, Kind::Create | Kind::Delete));
-        about.min_by_key(|(at, _)| *at).filter(|(_, first)| first.kind == Kind::Create).map(|(at, _)| at)
+        let about = steps.filter(|(_, it)| it.name == queue && (it.creates() || it.kind == Kind::Delete));
+        about.min_by_key(|(at, _)| *at).filter(|(_, first)| first.creates()).map(|(at, _)| at)
     }
 
     /// Whether a `topic/channel` exists from the start.

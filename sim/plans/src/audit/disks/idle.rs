@@ -72,7 +72,7 @@ fn misses_member(schedule: &Schedule<'_>, now: u64) -> bool {
     recent.any(|(fault, lasts)| match fault.kind {
         Kind::Drain => false,
         // What comes back is another member.
-        Kind::Destroy => true,
+        Kind::Destroy | Kind::Replace => true,
         kind => (kind.stops() || matches!(kind, Kind::Partition | Kind::Stall)) && lasts.contains(&now),
     })
 }

@@ -154,7 +154,9 @@ impl Sighting<'_> {
     fn are_apart(&self, one: usize, other: usize, at: u64) -> bool {
         let parts = |fault: &Fault| match fault.kind {
             Kind::Partition => fault.separates(one, other) || fault.separates(other, one),
-            Kind::Stall | Kind::Delay => fault.nodes().contains(&one) || fault.nodes().contains(&other),
+            Kind::Stall | Kind::Delay | Kind::Throttle | Kind::SlowCpu => {
+                fault.nodes().contains(&one) || fault.nodes().contains(&other)
+            }
             _ => false,
         };
         let (schedule, period) = (self.schedule, before(at, REJOIN_MS));
@@ -224,7 +226,10 @@ impl Sighting<'_> {
         let delays = |fault: &Fault| match fault.kind {
             // A disk that was broken before the period began is no excuse: the copy on the other one is well.
             Kind::FailDisk | Kind::HangDisk => fault.at.as_millis() as u64 > *period.start(),
-            kind => matches!(kind, Kind::Partition | Kind::Stall | Kind::Delay | Kind::SlowDisk),
+            kind => matches!(
+                kind,
+                Kind::Partition | Kind::Stall | Kind::Delay | Kind::Throttle | Kind::SlowCpu | Kind::SlowDisk
+            ),
         };
         let stops_consumers = |fault: &Fault| fault.hits_consumers_of(queue) || fault.pauses(queue);
         let excuse = first_excuse! {

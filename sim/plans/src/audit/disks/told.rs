@@ -54,8 +54,9 @@ impl Sighting<'_> {
 
         // A node that does not reach the others can tell only that. A restart sets back the age of a lapse.
         let confuses = |fault: &Fault| {
-            use Kind::{Clone, Delay, FailDisk, FillDisk, HangDisk, Partition, Stall};
-            matches!(fault.kind, Partition | Stall | Delay | Clone | FailDisk | FillDisk | HangDisk)
+            use Kind::{Clone, FailDisk, FillDisk, HangDisk, Partition, Stall};
+            fault.kind.delays()
+                || matches!(fault.kind, Partition | Stall | Clone | FailDisk | FillDisk | HangDisk)
         };
         let period = before(verdict.at, warn_after + NOTICE_MS);
         let is_confused = schedule.any(&period, confuses) || schedule.has_turnover(&period);
@@ -83,7 +84,9 @@ impl Sighting<'_> {
     /// Whether the message came so shortly before its node went, or was cut off, that no other may have heard of it.
     fn is_unknown_to_neighbours(&self, since: u64) -> bool {
         let (schedule, sent) = (self.schedule, self.message.sent);
-        let hides = |fault: &Fault| matches!(fault.kind, Kind::Partition | Kind::Stall | Kind::Delay);
+        let hides = |fault: &Fault| {
+            matches!(fault.kind, Kind::Partition | Kind::Stall | Kind::Delay | Kind::Throttle | Kind::SlowCpu)
+        };
         let until_known = sent..=self.message.taken + KNOWN_MS;
         // Nodes keep the figures in memory.
         let has_witness = self.nodes().any(|node| schedule.is_up(node, &(sent..=self.now)));

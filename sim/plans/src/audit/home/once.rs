@@ -103,7 +103,7 @@ fn is_renamed(schedule: &Schedule<'_>, one: &Delivered, other: &Delivered) -> bo
         |it: &Delivered| (MessageId::from_hex(&it.id).map(MessageId::sequence), it.body, it.published);
     let renames = |(fault, lasts): (&Fault, Period)| match fault.kind {
         Kind::FailDisk | Kind::Partition => !fault.hits_disk_of_buffer(),
-        Kind::Delay | Kind::Stall => is_split((fault, lasts)),
+        Kind::Delay | Kind::Throttle | Kind::SlowCpu | Kind::Stall => is_split((fault, lasts)),
         _ => false,
     };
     identity(one) == identity(other)

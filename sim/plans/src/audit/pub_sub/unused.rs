@@ -78,8 +78,10 @@ fn objection(
     // A node that stands still, or waits for its disk, records the event that much later.
     let lately = before(at, EVENT_MS);
     let holds_up = |it: &Fault| {
-        matches!(it.kind, Kind::Stall | Kind::HangDisk | Kind::SlowDisk | Kind::Delay)
-            && it.nodes().contains(&node)
+        matches!(
+            it.kind,
+            Kind::Stall | Kind::HangDisk | Kind::SlowDisk | Kind::Delay | Kind::Throttle | Kind::SlowCpu
+        ) && it.nodes().contains(&node)
     };
     let began = schedule.during(&lately).filter(|(it, _)| holds_up(it)).map(|(_, lasts)| *lasts.start());
     let decided = began.fold(at, u64::min).saturating_sub(EVENT_MS)..=at;

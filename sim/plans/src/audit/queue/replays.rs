@@ -106,9 +106,7 @@ impl Case<'_> {
         let is_unsynced = plan.policy(topic, "durability").is_some_and(|value| value == "os");
         // `when safe` waits only for unfinished messages, and a backup may be older than the replay.
         let takes_history = |it: &Fault| {
-            it.sets_disk_back()
-                || it.kind == Kind::Damage
-                || (it.kind == Kind::Destroy && !it.excuses_lone_oks)
+            it.sets_disk_back() || it.kind == Kind::Damage || (it.kind.destroys() && !it.excuses_lone_oks)
         };
         terms.excuse(Attempt { body, sent: publish.sent }, publish.sent + publish.defer).or(first_excuse! {
             !self.is_kept() => Expired,
@@ -172,7 +170,7 @@ impl Case<'_> {
 
     /// Whether an owner's disk is destroyed, and no other node could have got the replay from it during the `request`.
     fn may_be_lost_with(&self, owner: usize, request: &Period) -> bool {
-        let destroys = |it: &Fault| it.kind == Kind::Destroy && it.nodes().contains(&owner);
+        let destroys = |it: &Fault| it.kind.destroys() && it.nodes().contains(&owner);
         self.schedule.any(&(*request.start()..=u64::MAX), destroys)
             && !self.schedule.candidates(owner, request).any(|node| self.are_in_touch(owner, node, request))
     }

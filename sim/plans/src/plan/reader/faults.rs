@@ -96,7 +96,7 @@ fn needs_this_binary(fault: &Fault, node: usize, nodes: usize) -> bool {
             is_hit || (0..nodes).any(|other| fault.separates(other, node) || fault.separates(node, other))
         }
         Kind::Add => is_hit && fault.original().is_some(),
-        Kind::Delay | Kind::Clock | Kind::Clone => is_hit,
+        Kind::Delay | Kind::Throttle | Kind::SlowCpu | Kind::Clock | Kind::Clone => is_hit,
         Kind::SlowDisk | Kind::FillDisk | Kind::FailDisk | Kind::HangDisk => is_hit,
         _ => false,
     }
