@@ -61,6 +61,14 @@ impl Dice {
         choices.get(self.index(choices.len()))
     }
 
+    /// Return one of `choices`.
+    ///
+    /// # Panics
+    /// There are none.
+    pub fn one_of<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices[self.index(choices.len())].clone()
+    }
+
     /// Fill `bytes` with random bits.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {

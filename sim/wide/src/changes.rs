@@ -4,6 +4,8 @@
 
 use bruit_machine::dice::Dice;
 
+use crate::draft::Fault;
+
 /// In how many of a thousand plans each is drawn.
 const USUAL: u64 = 250;
 
@@ -22,7 +24,7 @@ pub(crate) struct Changes<'a> {
 }
 
 impl Changes<'_> {
-    pub(crate) fn draw(&self, mut dice: Dice) -> Vec<String> {
+    pub(crate) fn draw(&self, mut dice: Dice) -> Vec<Fault> {
         let Self { channel, producer, .. } = *self;
         let topic = channel.split('/').next().unwrap_or_default();
         let strict = |verb| format!("{verb} {channel} with only=json:/producer = {producer}");
@@ -50,7 +52,7 @@ impl Changes<'_> {
             let (mut at, longest_pause) = (0, self.length_ms / 2 / story.len() as u64);
             for fault in story {
                 at += dice.between(100, longest_pause);
-                faults.push(format!("{at}ms {fault}"));
+                faults.push(Fault::new(at, fault));
             }
         }
         faults

@@ -3,12 +3,10 @@
 //! Each is drawn by itself, so that all [pairs](crate::pairs) come up. Nodes and faults are few: a queue that stands still shows
 //! only while nothing else is wrong.
 
-use std::collections::BTreeMap;
-
 use bruit_machine::dice::Dice;
 use bruit_policy::SQS_DEDUPE;
 
-use crate::{changes::Changes, faults};
+use crate::{changes::Changes, draft::Draft, faults};
 
 /// In how many of a thousand plans a feature is used, unless it says otherwise.
 const USUAL: u64 = 250;
@@ -53,75 +51,61 @@ const ARRANGEMENTS: [Choice; 3] = [
 ];
 
 /// Each command in its forms.
-const COMMANDS: [&[&str]; 11] = [
-    &["cancel TOPIC"],
-    &["delete CHANNEL for 2s", "delete CHANNEL then create CHANNEL"],
-    &["delete TOPIC"],
-    &["empty CHANNEL", "empty TOPIC"],
-    &["expire CHANNEL after 1h"],
-    &["import TOPIC"],
-    &["pause CHANNEL for 6s", "pause TOPIC for 6s"],
-    &["publish TOPIC"],
-    &["redrive CHANNEL"],
-    &["replay CHANNEL"],
-    &["skip CHANNEL"],
-];
+fn commands(topic: &str, channel: &str) -> [Vec<String>; 11] {
+    [
+        vec![format!("cancel {topic}")],
+        vec![format!("delete {channel} for 2s"), format!("delete {channel} then create {channel}")],
+        vec![format!("delete {topic}")],
+        vec![format!("empty {channel}"), format!("empty {topic}")],
+        vec![format!("expire {channel} after 1h")],
+        vec![format!("import {topic}")],
+        vec![format!("pause {channel} for 6s"), format!("pause {topic} for 6s")],
+        vec![format!("publish {topic}")],
+        vec![format!("redrive {channel}")],
+        vec![format!("replay {channel}")],
+        vec![format!("skip {channel}")],
+    ]
+}
 
-struct Draft {
+struct Combined {
+    draft: Draft,
     dice: Dice,
     topic: &'static str,
     /// As `topic/channel`.
     channels: Vec<String>,
     /// Whether a job takes seconds.
     has_long_jobs: bool,
-    /// Values in TOML, by their dotted keys.
-    entries: BTreeMap<String, String>,
-    faults: Vec<String>,
 }
 
-/// The text of a seed's plan.
-pub(crate) fn draw(seed: u64) -> String {
+pub(crate) fn draw(seed: u64) -> Draft {
     let mut dice = Dice::new(seed);
-    let mut draft = Draft {
+    let mut combined = Combined {
+        draft: Draft::wide(seed, 0),
         topic: if dice.chance(200) { "orders.fifo" } else { "orders" },
         has_long_jobs: dice.chance(400),
         dice,
         channels: Vec::new(),
-        entries: BTreeMap::new(),
-        faults: Vec::new(),
     };
-    draft.topic();
-    draft.commands();
-    let length_s = draft.nodes();
-    faults::add_details(&mut draft.faults, &mut draft.dice);
-    draft.policy("orders*", QUOTA);
-    draft.policy("orders*", UNCLAIMED);
-    draft.policy(&format!("{}/*", draft.topic), UNUSED);
-    draft.changes(length_s * 1000, Dice::new(seed).fork(1));
-
-    let faults = String::from_iter(draft.faults.iter().map(|line| format!("    {line:?},\n")));
-    let rest = String::from_iter(draft.entries.iter().map(|(key, value)| format!("{key} = {value}\n")));
-    format!(
-        "seed = {seed}\nlength = \"{length_s}s\"\nfaults = [\n{faults}]\nsettle = \"10m\"\naudit = true\n{rest}"
-    )
+    combined.topic();
+    combined.commands();
+    let nodes = combined.nodes();
+    faults::add_details(&mut combined.draft.faults, &mut combined.dice);
+    combined.policy("orders*", QUOTA);
+    combined.policy("orders*", UNCLAIMED);
+    combined.policy(&format!("{}/*", combined.topic), UNUSED);
+    combined.changes(nodes, Dice::new(seed).fork(1));
+    combined.draft.sort_entries();
+    combined.draft
 }
 
-impl Draft {
-    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.dice.index(choices.len())]
-    }
-
-    fn set(&mut self, key: &str, value: impl std::fmt::Debug) {
-        self.entries.insert(key.to_owned(), format!("{value:?}"));
-    }
-
+impl Combined {
     fn choose(&mut self, key: &str, values: &[&str]) {
-        let value = self.one_of(values);
-        self.set(key, value);
+        let value = self.dice.one_of(values);
+        self.draft.set(key, value);
     }
 
     fn has(&self, policy: &str) -> bool {
-        self.entries.keys().any(|key| key.starts_with("policies.") && key.rsplit('.').next() == Some(policy))
+        self.draft.policies(policy).next().is_some()
     }
 
     /// Return whether the policy was drawn.
@@ -147,27 +131,27 @@ impl Draft {
 
         // A FIFO queue would set these by itself, and the audit has to know.
         if self.has("dedupe") && topic.ends_with(".fifo") {
-            self.set(&format!("policies.'{topic}'.dedupe"), format!("5m by header:{SQS_DEDUPE}"));
+            self.draft.set(&format!("policies.'{topic}'.dedupe"), format!("5m by header:{SQS_DEDUPE}"));
         }
         let has_reader = self.dice.chance(USUAL);
         if has_reader || topic.ends_with(".fifo") {
-            self.set(&format!("policies.'{topic}'.keep"), "1h");
+            self.draft.set(&format!("policies.'{topic}'.keep"), "1h");
         }
         if has_reader {
-            self.set("readers", [topic]);
+            self.draft.set("readers", [topic]);
         }
         if self.has("dead-to") {
-            self.set("topics.'orders.failed'.channels", ["log"]);
-            self.set("consumers.log.channel", "orders.failed/log");
+            self.draft.set("topics.'orders.failed'.channels", ["log"]);
+            self.draft.set("consumers.log.channel", "orders.failed/log");
         }
         // Without a last attempt, a message that always fails would keep the run from ending.
         if !self.has("max-attempts") && (self.has("dead-to") || self.has("backoff")) {
-            self.set(&format!("policies.'{topic}/*'.max-attempts"), 2);
+            self.draft.set(&format!("policies.'{topic}/*'.max-attempts"), 2);
         }
 
         let has_queue = topic.ends_with(".fifo") || self.dice.chance(500);
         let channels = if has_queue { &["billing", "sqs"][..] } else { &["billing"] };
-        self.set(&format!("topics.'{topic}'.channels"), channels);
+        self.draft.set(&format!("topics.'{topic}'.channels"), channels);
         channels.iter().for_each(|channel| self.consumers(channel));
         self.producers(has_queue);
     }
@@ -186,20 +170,20 @@ impl Draft {
             let key = format!("producers.p{number}");
             let protocol = match has_queue {
                 true if number == 1 && topic.ends_with(".fifo") => "sqs",
-                true => self.one_of(&["nsq", "http", "sqs"]),
-                false => self.one_of(&["nsq", "http"]),
+                true => self.dice.one_of(&["nsq", "http", "sqs"]),
+                false => self.dice.one_of(&["nsq", "http"]),
             };
-            self.set(&format!("{key}.topic"), topic);
-            self.set(&format!("{key}.rate"), rate);
-            self.set(&format!("{key}.protocol"), protocol);
+            self.draft.set(&format!("{key}.topic"), topic);
+            self.draft.set(&format!("{key}.rate"), rate);
+            self.draft.set(&format!("{key}.protocol"), protocol);
             if is_routed && protocol != "sqs" {
-                self.set(&format!("{key}.via"), "in");
+                self.draft.set(&format!("{key}.via"), "in");
             }
             if number == 3 && protocol != "sqs" && self.dice.chance(350) {
                 self.choose(&format!("{key}.defer"), &["2s", "8s"]);
             }
             if self.has("dedupe") && self.dice.chance(USUAL) {
-                self.set(&format!("{key}.repeats"), "20%");
+                self.draft.set(&format!("{key}.repeats"), "20%");
             }
         }
     }
@@ -208,16 +192,16 @@ impl Draft {
         let queue = format!("{}/{channel}", self.topic);
         let has_poison = self.has("max-attempts") && self.dice.chance(800);
         // A second protocol that is the same draws its settings anew.
-        for _ in 0..self.one_of(&[1, 1, 2]) {
-            let protocol = self.one_of(&["nsq", "nsq", "http", "push", "sqs"]);
+        for _ in 0..self.dice.one_of(&[1, 1, 2]) {
+            let protocol = self.dice.one_of(&["nsq", "nsq", "http", "push", "sqs"]);
             let key = format!("consumers.{channel}-{protocol}");
-            self.entries.retain(|drawn, _| !drawn.starts_with(&key));
-            self.set(&format!("{key}.channel"), &queue);
-            self.set(&format!("{key}.protocol"), protocol);
+            self.draft.remove_below(&key);
+            self.draft.set(&format!("{key}.channel"), &queue);
+            self.draft.set(&format!("{key}.protocol"), protocol);
 
             // What a consumer takes at once has to be done within a lease.
             if self.has_long_jobs {
-                self.set(&format!("{key}.takes"), "4s");
+                self.draft.set(&format!("{key}.takes"), "4s");
                 self.choose(&format!("{key}.count"), &["3", "4"]);
                 self.choose(&format!("{key}.ready"), &["1", "1", "2"]);
             } else {
@@ -227,26 +211,26 @@ impl Draft {
             }
             // Then all messages of the other nodes are relayed.
             if self.dice.chance(400) {
-                self.set(&format!("{key}.at"), "n1");
+                self.draft.set(&format!("{key}.at"), "n1");
             }
             if protocol == "nsq" && self.dice.chance(USUAL) {
-                self.set(&format!("{key}.ready"), 1);
+                self.draft.set(&format!("{key}.ready"), 1);
                 self.choose(&format!("{key}.replaced_after"), &["1", "3"]);
                 self.choose(&format!("{key}.reconnect"), &["20ms", "3s"]);
             }
             if has_poison {
-                self.set(&format!("{key}.poison"), "8%");
+                self.draft.set(&format!("{key}.poison"), "8%");
             }
             // Otherwise nodes take minutes to tell a last bad message from an outage.
             if has_poison && protocol == "push" {
-                self.set(&format!("{key}.health"), true);
-                self.set("settings.push_grace_period", "0s");
+                self.draft.set(&format!("{key}.health"), true);
+                self.draft.set("settings.push_grace_period", "0s");
             }
         }
 
         if self.dice.chance(USUAL) {
             let at = self.dice.between(0, 20_000);
-            self.faults.push(format!("{at}ms kill {queue} for {}ms", self.dice.between(1, 15_000)));
+            self.draft.fault_for(at, &format!("kill {queue}"), self.dice.between(1, 15_000));
         }
         self.channels.push(queue);
     }
@@ -254,51 +238,51 @@ impl Draft {
     /// A removal excuses what came before it, so commands leave the last part of a plan alone.
     fn commands(&mut self) {
         let channel = self.channels[self.dice.index(self.channels.len())].clone();
-        let per_mille = self.one_of(&[50, 200, 500]);
-        for forms in COMMANDS {
+        let per_mille = self.dice.one_of(&[50, 200, 500]);
+        for forms in commands(self.topic, &channel) {
             if self.dice.chance(per_mille) {
-                let command = self.one_of(forms).replace("TOPIC", self.topic).replace("CHANNEL", &channel);
-                self.faults.push(format!("{}ms {command}", self.dice.between(2000, 28_000)));
+                let command = self.dice.one_of(&forms);
+                self.draft.fault(self.dice.between(2000, 28_000), command);
             }
         }
     }
 
-    fn changes(&mut self, length_ms: u64, mut dice: Dice) {
-        let dedupe = self.entries.get("policies.'orders*'.dedupe");
-        let nodes: usize = self.entries["nodes"].parse().unwrap_or_default();
+    fn changes(&mut self, nodes: usize, mut dice: Dice) {
+        let dedupe = self.draft.get("policies.'orders*'.dedupe");
         let changes = Changes {
-            length_ms,
+            length_ms: self.draft.length_ms,
             nodes: (1..=nodes).map(|number| format!("n{number}")).collect(),
             channel: &self.channels[dice.index(self.channels.len())],
             producer: "p1",
-            dedupe_key: dedupe.and_then(|value| value.trim_matches('"').rsplit(' ').next()),
+            dedupe_key: dedupe.and_then(|value| value.rsplit(' ').next()),
             is_rough: dice.chance(500),
         };
-        self.faults.extend(changes.draw(dice));
+        let faults = changes.draw(dice);
+        self.draft.faults.extend(faults);
     }
 
-    /// Draw the mesh, and what happens to it. Return the plan's length in seconds.
-    fn nodes(&mut self) -> u64 {
-        let mut staying = self.one_of(&[2, 3]);
-        self.set("nodes", staying);
-        self.set("settings.segment_size", "64KiB");
-        self.set("settings.msg_timeout", "10s");
-        self.set("settings.gossip_profile", "lan");
+    /// Draw the mesh, what happens to it, and for how long. Return how many nodes it has.
+    fn nodes(&mut self) -> usize {
+        let nodes = self.dice.one_of(&[2, 3]);
+        let mut staying = nodes;
+        self.draft.set("nodes", nodes);
+        self.draft.set("settings.segment_size", "64KiB");
+        self.draft.set("settings.msg_timeout", "10s");
+        self.draft.set("settings.gossip_profile", "lan");
 
-        let change = self.one_of(&[None, None, Some("add"), Some("drain")]);
+        let change = self.dice.one_of(&[None, None, Some("add"), Some("drain")]);
         let mut now = self.dice.between(3000, if change.is_some() { 10_000 } else { 20_000 });
         if let Some(verb) = change {
-            self.faults.push(format!("{now}ms {verb} n{staying}"));
+            self.draft.fault(now, format!("{verb} n{staying}"));
             if verb == "add" && self.dice.chance(500) {
                 // A host comes up before its network does.
-                self.faults
-                    .push(format!("{now}ms partition n{staying} for {}ms", self.dice.between(500, 8000)));
+                self.draft.fault(now, format!("partition n{staying} for {}ms", self.dice.between(500, 8000)));
             }
             staying -= 1;
             now += 8000;
         }
 
-        let verb = match self.one_of(&[
+        let verb = match self.dice.one_of(&[
             "restart",
             "restart",
             "restart",
@@ -313,13 +297,14 @@ impl Draft {
         };
         for node in 1..=staying {
             if self.dice.chance(750) {
-                let lasts = self.one_of(&[100, 1000, 7000]);
-                self.faults.push(format!("{now}ms {verb} n{node} for {lasts}ms"));
+                let lasts = self.dice.one_of(&[100, 1000, 7000]);
+                self.draft.fault(now, format!("{verb} n{node} for {lasts}ms"));
                 now += lasts + 6000;
             }
         }
         // A node that is left alone waits longest before it goes on.
         let rest_s = if change == Some("drain") && staying == 1 { 42 } else { 12 };
-        (now / 1000 + rest_s).max(40)
+        self.draft.length_ms = (now / 1000 + rest_s).max(40) * 1000;
+        nodes
     }
 }

@@ -7,7 +7,10 @@ mod lost_disk;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bruit_chaos::fault::Kind;
 use bruit_machine::dice::Dice;
+
+use crate::draft::Fault;
 
 /// How much a plan may cost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +96,7 @@ const DEAFENING: [Draw; 2] = [|it| it.suffer("partition"), |it| it.return_cut_of
 /// What has a message judged by another node than the one that took it, or by another clock.
 const DISPLACING: [Draw; 3] = [|it| it.drain(), |it| it.stop("restart"), |it| it.clock()];
 
-/// What a mesh survives while one of its nodes runs an older release.
+/// What needs neither an audit nor the network, disk or clock of a node, which are out of reach in another binary.
 const MIXED: [Draw; 6] = [
     |it| it.stop("restart"),
     |it| it.stop("kill"),
@@ -112,7 +115,7 @@ struct Schedule<'a> {
     now: u64,
     /// The factor by which faults and pauses are longer than usual.
     slowness: u64,
-    lines: Vec<String>,
+    faults: Vec<Fault>,
     /// The node of the latest fault. Faults that follow each other often hit the same one.
     latest: String,
     /// Until when each node is down. Two faults cannot stop it at once.
@@ -128,14 +131,8 @@ impl Targets {
     }
 }
 
-/// The lines of a plan that is `length` milliseconds long.
-pub(crate) fn draw(
-    targets: &Targets,
-    length: u64,
-    size: Size,
-    is_mixed: bool,
-    mut dice: Dice,
-) -> Vec<String> {
+/// The faults of a plan that is `length` milliseconds long.
+pub(crate) fn draw(targets: &Targets, length: u64, size: Size, is_mixed: bool, mut dice: Dice) -> Vec<Fault> {
     if size == Size::LostDisk {
         return lost_disk::draw(targets, length, dice);
     }
@@ -167,33 +164,32 @@ pub(crate) fn draw(
     if !is_mixed && !is_calm {
         schedule.add_standing_faults();
     }
-    schedule.lines
+    schedule.faults
 }
 
 /// Give half of the crashes and failing disks a clause `with`, and a few partitions.
-pub(crate) fn add_details(lines: &mut [String], dice: &mut Dice) {
-    for line in lines {
-        let words = Vec::from_iter(line.split(' '));
+pub(crate) fn add_details(faults: &mut [Fault], dice: &mut Dice) {
+    for fault in faults {
         // Faults of consumers name a `topic/channel`.
-        if words[2].contains('/') || dice.chance(500) {
+        if fault.target().contains('/') || dice.chance(500) {
             continue;
         }
-        let detail = match words[1] {
-            "kill" | "power-off" if dice.chance(700) => format!("operation={}", dice.between(1, 30)),
-            "kill" | "power-off" => format!("recoveries={},{}", dice.between(1, 60), dice.between(1, 60)),
-            "fail-disk" => {
-                ["syncs=once", "writes=once", "syncs=100/1000", "writes=always"][dice.index(4)].to_owned()
-            }
-            "partition" if dice.chance(150) => "only=quic".to_owned(),
-            _ => continue,
-        };
-        *line += &format!(" with {detail}");
+        let is_crash = fault.is(Kind::Kill) || fault.is(Kind::PowerOff);
+        if is_crash && dice.chance(700) {
+            fault.add_detail(&format!("operation={}", dice.between(1, 30)));
+        } else if is_crash {
+            fault.add_detail(&format!("recoveries={},{}", dice.between(1, 60), dice.between(1, 60)));
+        } else if fault.is(Kind::FailDisk) {
+            fault.add_detail(dice.one_of(&["syncs=once", "writes=once", "syncs=100/1000", "writes=always"]));
+        } else if fault.is(Kind::Partition) && dice.chance(150) {
+            fault.add_detail("only=quic");
+        }
     }
 }
 
 impl<'a> Schedule<'a> {
     fn new(targets: &'a Targets, size: Size, dice: Dice) -> Self {
-        let (lines, down_until, backed_up, moments) = Default::default();
+        let (faults, down_until, backed_up, moments) = Default::default();
         let latest = targets.servers[0].clone();
         Self {
             targets,
@@ -203,7 +199,7 @@ impl<'a> Schedule<'a> {
             moments,
             now: 1000,
             slowness: 1,
-            lines,
+            faults,
             latest,
             down_until,
             backed_up,
@@ -219,12 +215,8 @@ impl<'a> Schedule<'a> {
         }
     }
 
-    fn line(&mut self, text: impl AsRef<str>) {
-        self.lines.push(format!("{}ms {}", self.now, text.as_ref()));
-    }
-
-    fn one_of(&mut self, names: &[String]) -> String {
-        names[self.dice.index(names.len())].clone()
+    fn line(&mut self, words: impl Into<String>) {
+        self.faults.push(Fault::new(self.now, words));
     }
 
     /// Faults come in bursts, with time between those for the mesh to show that it mends itself.
@@ -252,7 +244,7 @@ impl<'a> Schedule<'a> {
 
     fn node(&mut self) -> String {
         if !self.dice.chance(300) {
-            self.latest = self.one_of(&self.targets.nodes());
+            self.latest = self.dice.one_of(&self.targets.nodes());
         }
         self.latest.clone()
     }
@@ -261,7 +253,7 @@ impl<'a> Schedule<'a> {
         for node in self.targets.nodes().into_iter().skip(2) {
             if self.dice.chance(150) {
                 let at = self.dice.between(1000, length / 2);
-                self.lines.push(format!("{at}ms add {node}"));
+                self.faults.push(Fault::new(at, format!("add {node}")));
                 self.down_until.insert(node, at);
             }
         }
@@ -362,7 +354,7 @@ impl<'a> Schedule<'a> {
     fn drain(&mut self) {
         let has_sidecars = !self.targets.sidecars.is_empty();
         let node = if has_sidecars && self.dice.chance(700) {
-            self.one_of(&self.targets.sidecars)
+            self.dice.one_of(&self.targets.sidecars)
         } else {
             self.node()
         };
@@ -402,11 +394,11 @@ impl<'a> Schedule<'a> {
     }
 
     fn partition(&mut self) {
-        let (node, other, lasts) = (self.node(), self.one_of(&self.targets.nodes()), self.duration());
+        let (node, other, lasts) = (self.node(), self.dice.one_of(&self.targets.nodes()), self.duration());
         let sides = match self.dice.below(5) {
             0 if node != other => format!("{node} from {other}"),
             1 if node != other => format!("{node} to {other}"),
-            2 => self.one_of(&self.targets.zones),
+            2 => self.dice.one_of(&self.targets.zones),
             _ => node,
         };
         self.line(format!("partition {sides} for {lasts}ms"));
@@ -432,12 +424,12 @@ impl<'a> Schedule<'a> {
     }
 
     fn stop_consumers(&mut self) {
-        let (channel, lasts) = (self.one_of(&self.targets.channels), self.dice.between(10_000, 120_000));
+        let (channel, lasts) = (self.dice.one_of(&self.targets.channels), self.dice.between(10_000, 120_000));
         self.line(format!("kill {channel} for {lasts}ms"));
     }
 
     fn disturb_consumers(&mut self) {
-        let (channel, lasts) = (self.one_of(&self.targets.channels), self.duration());
+        let (channel, lasts) = (self.dice.one_of(&self.targets.channels), self.duration());
         let is_brief = self.dice.chance(500);
         self.line(if is_brief {
             format!("disconnect {channel}")
@@ -447,7 +439,7 @@ impl<'a> Schedule<'a> {
     }
 
     fn operate(&mut self, verb: &str) {
-        let channel = self.one_of(&self.targets.channels);
+        let channel = self.dice.one_of(&self.targets.channels);
         self.requests(verb, &channel);
     }
 

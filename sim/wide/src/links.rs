@@ -6,42 +6,43 @@ use anyhow::Result;
 use bruit_chaos::{Mode, Plan};
 use bruit_machine::dice::Dice;
 
+use crate::draft::Draft;
+
 /// The time between two large messages.
 const BULK_EVERY_S: u64 = 12;
 
 /// What is added to a plan.
-struct Draft<'a> {
+struct Links<'a> {
+    draft: Draft,
     plan: &'a Plan,
     dice: Dice,
-    lines: Vec<String>,
-    faults: Vec<String>,
+    /// Milliseconds, by the two ends with a dot between them. Where two overlap, the later one counts.
+    round_trips: Vec<(String, u64)>,
 }
 
-/// Add to the `text` of a seed's plan, which has only dotted keys.
-pub(crate) fn slow_down(text: &str, seed: u64) -> Result<String> {
-    let plan = Plan::parse(text, "plan".as_ref(), Mode::Simulation)?;
-    let mut draft =
-        Draft { plan: &plan, dice: Dice::new(seed).fork(13), lines: Vec::new(), faults: Vec::new() };
-    let has_regions = draft.dice.chance(500);
+pub(crate) fn slow_down(draft: &mut Draft) -> Result<()> {
+    let plan = draft.plan(Mode::Simulation)?;
+    let dice = Dice::new(draft.seed).fork(13);
+    let mut links = Links { draft: draft.part(), plan: &plan, dice, round_trips: Vec::new() };
+    let has_regions = links.dice.chance(500);
     if has_regions {
-        draft.regions();
+        links.regions();
     }
-    if !has_regions || draft.dice.chance(600) {
-        draft.thin_line();
+    if !has_regions || links.dice.chance(600) {
+        links.thin_line();
     }
-    if draft.dice.chance(300) {
-        draft.slow_replica();
+    if links.dice.chance(300) {
+        links.slow_replica();
     }
 
-    let faults = String::from_iter(draft.faults.iter().map(|line| format!("    {line:?},\n")));
-    Ok(text.replacen("faults = [\n", &format!("faults = [\n{faults}"), 1) + &draft.lines.join("\n") + "\n")
+    for (ends, ms) in links.round_trips {
+        links.draft.set(&format!("round_trips.{ends}"), format!("{ms}ms"));
+    }
+    draft.add(links.draft);
+    Ok(())
 }
 
-impl Draft<'_> {
-    fn one_of<const N: usize>(&mut self, choices: [u64; N]) -> u64 {
-        choices[self.dice.index(N)]
-    }
-
+impl Links<'_> {
     fn node(&mut self) -> String {
         self.plan.nodes[self.dice.index(self.plan.nodes.len())].0.clone()
     }
@@ -49,36 +50,36 @@ impl Draft<'_> {
     fn for_a_while(&mut self, fault: &str) {
         let length = self.plan.length.as_millis() as u64;
         let (at, lasts) = (self.dice.between(1000, length / 2), self.dice.between(1500, length));
-        self.faults.push(format!("{at}ms {fault} for {lasts}ms"));
+        self.draft.fault_for(at, fault, lasts);
     }
 
     /// Two regions of any sizes. Sometimes the nodes are not told of them.
     fn regions(&mut self) {
         let names = Vec::from_iter(self.plan.nodes.iter().map(|(name, _)| name));
         let (eu, us) = names.split_at(1 + self.dice.index(names.len() - 1));
-        let ms = self.one_of([30, 70, 70, 150, 300]);
+        let ms = self.dice.one_of(&[30, 70, 70, 150, 300]);
         if self.dice.chance(750) {
-            self.lines.push(format!("regions = {{ eu = {eu:?}, us = {us:?} }}"));
-            self.lines.push(format!("round_trips.eu.us = \"{ms}ms\""));
+            self.draft.table("regions", &format!("eu = {eu:?}, us = {us:?}"));
+            self.round_trips.push(("eu.us".to_owned(), ms));
             return;
         }
         for near in eu {
-            self.lines.extend(us.iter().map(|far| format!("round_trips.{near}.{far} = \"{ms}ms\"")));
+            self.round_trips.extend(us.iter().map(|far| (format!("{near}.{far}"), ms)));
         }
     }
 
     /// The load so far takes up to a quarter of the line.
     fn thin_line(&mut self) {
         let node = self.node();
-        let kbits = self.one_of([512, 1000, 2000]).max((4 * 8 * self.plan.line_load()).div_ceil(1000));
+        let kbits = self.dice.one_of(&[512, 1000, 2000]).max((4 * 8 * self.plan.line_load()).div_ceil(1000));
         if self.dice.chance(600) {
-            self.lines.push(format!("hosts.{node}.link_rate = \"{kbits}kbit/s\""));
+            self.draft.set(&format!("hosts.{node}.link_rate"), format!("{kbits}kbit/s"));
         } else {
             self.for_a_while(&format!("throttle {node} to {kbits}kbit/s"));
         }
         if self.dice.chance(500) {
             // First, so that another region stays as far as it is.
-            self.lines.insert(0, format!("round_trips.{node}.all = \"40ms\""));
+            self.round_trips.insert(0, (format!("{node}.all"), 40));
         }
 
         let has_room = (0..self.plan.nodes.len()).all(|node| self.plan.disk_of(node).is_none());
@@ -91,28 +92,34 @@ impl Draft<'_> {
     fn bulk(&mut self, node: &str, bytes_per_second: u64) {
         let crossings = self.plan.config.copies.copies as u64;
         let size = (bytes_per_second * BULK_EVERY_S / 4 / crossings * 9 / 10).min(400_000);
-        self.lines.extend([
-            "topics.scans.channels = [\"archive\"]".to_owned(),
-            format!("producers.scanner = {{ topic = \"scans\", rate = \"1/{BULK_EVERY_S}s\", size = {size}, at = {node:?} }}"),
-            "consumers.archive = { channel = \"scans/archive\", ready = 1 }".to_owned(),
-        ]);
+        self.draft.set("topics.scans.channels", ["archive"]);
+        self.draft.table(
+            "producers.scanner",
+            &format!("topic = 'scans', rate = '1/{BULK_EVERY_S}s', size = {size}, at = '{node}'"),
+        );
+        self.draft.table("consumers.archive", "channel = 'scans/archive', ready = 1");
     }
 
     fn slow_replica(&mut self) {
-        let (node, ms) = (self.node(), self.one_of([50, 200, 200, 450]));
+        let (node, ms) = (self.node(), self.dice.one_of(&[50, 200, 200, 450]));
         self.for_a_while(&format!("delay {node} by {ms}ms"));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::mesh::{Size, Slow, plan_on};
+    use crate::{
+        faults::Size,
+        recipe::{Recipe, Slow},
+    };
 
     #[test]
     fn every_plan_has_slow_links_that_carry_twice_its_load() {
         let mut all = String::new();
         for (seed, size) in (0..100).zip([Size::Full, Size::Short].into_iter().cycle()) {
-            let plan = plan_on(seed, size, Slow { links: true, ..Slow::default() }).unwrap();
+            let plan = Recipe { slow: Slow { links: true, ..Slow::default() }, ..Recipe::of(size) }
+                .plan(seed)
+                .unwrap();
             let text = plan.to_toml(seed);
             assert!(text.contains("bit/s") || text.contains("round_trips"), "{text}");
             if let Some((before, _)) = text.split_once("kbit/s") {

@@ -1,7 +1,9 @@
 //! Wide plans: each seed switches features, settings and kinds of faults on and off, all on the same topics.
 //!
-//! [`mesh`] and [`faults`], or [`combined`], draw a plan as the text that users write, so `bruit simulate` and `bruit dev --chaos` run it
-//! too. The plan asks for an audit. [`sweep`] runs many seeds and counts the [`pairs`] and [`paths`] that they reach, and [`single`]
+//! A [`recipe`] has [`mesh`] and [`faults`], or [`combined`], fill a [`draft`]. That becomes the text that users write, so `bruit simulate`
+//! and `bruit dev --chaos` run it too. The plan asks for an audit.
+//!
+//! [`sweep`] runs many seeds and counts the [`pairs`] and [`paths`] that they reach, and [`single`]
 //! shrinks one that fails. [`links`] makes a plan's network slow, and [`cpus`] its hosts. [`stalls`] stop one now and then, and
 //! [`replacements`] some for good.
 //!
@@ -14,6 +16,7 @@ mod clones;
 mod combined;
 mod cpus;
 mod damaged;
+mod draft;
 mod faults;
 mod links;
 mod mesh;
@@ -22,6 +25,7 @@ mod outage;
 mod pairs;
 mod paths;
 mod pub_sub;
+mod recipe;
 mod replacements;
 #[cfg(test)]
 mod rollout;
@@ -41,7 +45,11 @@ use anyhow::{Result, ensure};
 use bruit_sweep::Seeds;
 use clap::Parser;
 
-use self::mesh::{Hosts, Size, Slow};
+use self::{
+    faults::Size,
+    mesh::Hosts,
+    recipe::{Recipe, Slow},
+};
 
 /// Run wide plans in the simulation. Exits with 1 if a check fails, or if a large sweep leaves a rare path or a check untried.
 #[derive(Debug, Parser)]
@@ -91,7 +99,7 @@ struct Cli {
     /// Print the seed's plan for these hosts, and do not run it.
     #[arg(long, value_name = "HOSTS", conflicts_with_all = ["seeds", "file", "out"])]
     print: Option<Hosts>,
-    /// With `--print real`: have one node run this binary of an older release.
+    /// With `--print real`: have one node run this binary of another version.
     #[arg(long, value_name = "BINARY", requires = "print")]
     older: Option<PathBuf>,
 }
@@ -127,26 +135,20 @@ fn run(cli: &Cli) -> Result<bool> {
         stalls: cli.stalls,
         replacements: cli.replacements,
     };
-    if let Some(hosts) = cli.print {
-        ensure!(cli.older.is_none() || hosts == Hosts::Real, "only real hosts can run another binary");
-        let older = cli.older.as_deref().map(std::path::absolute).transpose()?;
-        let seed = seed.unwrap_or(1);
-        let text = match older {
-            Some(older) if cli.replacements => {
-                replacements::add(&mesh::draw(seed, size, hosts, Some(&older)), seed)?
-            }
-            Some(older) => mesh::draw(seed, size, hosts, Some(&older)),
-            None => mesh::draw_on(seed, size, hosts, slow)?,
-        };
-        write!(io::stdout(), "{text}")?;
+    let hosts = cli.print.unwrap_or(Hosts::Simulated);
+    ensure!(cli.older.is_none() || hosts == Hosts::Real, "only real hosts can run another binary");
+    let older = cli.older.as_deref().map(std::path::absolute).transpose()?;
+    let recipe = Recipe { size, hosts, slow, older };
+    if cli.print.is_some() {
+        write!(io::stdout(), "{}", recipe.draw(seed.unwrap_or(1))?)?;
         return Ok(true);
     }
     if let Some(count) = cli.seeds.count() {
-        return sweep::run(&cli.seeds, count, size, slow);
+        return sweep::run(&cli.seeds, count, &recipe);
     }
     let plan = match &cli.file {
         Some(path) => bruit_chaos::Plan::load(path, bruit_chaos::Mode::Simulation)?,
-        None => mesh::plan_on(seed.unwrap_or(1), size, slow)?,
+        None => recipe.plan(seed.unwrap_or(1))?,
     };
     let seed = seed.or(plan.seed).unwrap_or(1);
     single::run(&plan, seed, cli.seeds.is_traced(), cli.check.as_deref(), cli.out.as_deref())

@@ -7,7 +7,10 @@
 
 mod stories;
 
+use bruit_chaos::fault::Kind;
 use bruit_machine::dice::Dice;
+
+use crate::draft::Draft;
 
 /// How long nodes are apart, in ms. These lie on both sides of the time that a change waits for a node (2 s), and after which a
 /// node is taken over (5 s after it is down), is out of touch (10 s), and drops what is finished (15 s).
@@ -28,8 +31,9 @@ const TAIL_MS: u64 = 2000;
 /// A few go on for so much longer that `progress` is judged again.
 const HEALED_MS: u64 = 24_000;
 
-/// A plan while it is being drawn. Times are in milliseconds.
-struct Draft {
+/// What happens in a plan. Times are in milliseconds.
+struct Story {
+    draft: Draft,
     dice: Dice,
     nodes: u64,
     /// From when until when the last node is apart from the first.
@@ -37,62 +41,37 @@ struct Draft {
     until: u64,
     /// Whether it takes requests meanwhile.
     is_far_awake: bool,
-    /// When the last fault is over, apart from those that last as long as the plan.
-    end: u64,
     messages: u64,
-    faults: Vec<(u64, String)>,
-    lines: Vec<String>,
 }
 
-/// The text of a seed's plan.
-pub(crate) fn draw(seed: u64) -> String {
+pub(crate) fn draw(seed: u64) -> Draft {
     let mut dice = Dice::new(seed);
-    let mut draft = Draft {
+    let mut story = Story {
+        draft: Draft::new(seed, 0),
         nodes: dice.between(2, 3),
         from: dice.between(2000, 3000),
         until: 0,
         is_far_awake: true,
-        end: 0,
         messages: MESSAGES,
-        faults: Vec::new(),
-        lines: Vec::new(),
         dice,
     };
     let mut own = Dice::new(seed).fork(1);
-    let story = draft.one_of(if own.chance(200) { &stories::OTHERS } else { &stories::LATE_NEWS });
-    story(&mut draft);
+    let tell = story.dice.one_of(if own.chance(200) { &stories::OTHERS } else { &stories::LATE_NEWS });
+    tell(&mut story);
     if own.chance(50) {
-        draft.end += HEALED_MS;
+        story.draft.end_ms += HEALED_MS;
     }
-    draft.text(seed)
+    story.into_draft()
 }
 
-impl Draft {
-    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.dice.index(choices.len())]
-    }
-
-    fn line(&mut self, line: impl Into<String>) {
-        self.lines.push(line.into());
-    }
-
-    fn fault(&mut self, at: u64, text: impl Into<String>) {
-        self.faults.push((at, text.into()));
-        self.end = self.end.max(at);
-    }
-
-    fn fault_for(&mut self, at: u64, text: &str, lasts: u64) {
-        self.fault(at, format!("{text} for {lasts}ms"));
-        self.end = self.end.max(at + lasts);
-    }
-
+impl Story {
     /// The node that is kept apart.
     fn far(&self) -> String {
         format!("n{}", self.nodes)
     }
 
     fn is_new(&self, node: &str) -> bool {
-        self.faults.iter().any(|(_, text)| text.strip_prefix("add ") == Some(node))
+        self.draft.faults.iter().any(|fault| fault.is(Kind::Add) && fault.target() == node)
     }
 
     fn any_node(&mut self) -> String {
@@ -125,8 +104,8 @@ impl Draft {
         let is_new = self.dice.chance(200);
         let lasts = match self.dice.below(1000) {
             0 if !is_new => VERY_LONG,
-            roll if roll < if is_new { 300 } else { 70 } => self.one_of(&LONG),
-            _ => self.one_of(&BRIEFLY),
+            roll if roll < if is_new { 300 } else { 70 } => self.dice.one_of(&LONG),
+            _ => self.dice.one_of(&BRIEFLY),
         };
         // For its first minute, a mesh is careful anyway.
         if self.dice.chance(40) {
@@ -137,27 +116,27 @@ impl Draft {
         let (far, from) = (self.far(), self.from);
         let cut_off = format!("partition {far}");
         if is_new {
-            self.fault(from + 1, format!("add {far}"));
-            return self.fault_for(from, &cut_off, lasts);
+            self.draft.fault(from + 1, format!("add {far}"));
+            return self.draft.fault_for(from, &cut_off, lasts);
         }
         match self.dice.below(10) {
             // Nothing does, unless a clock is wrong.
             0 => self.until = from + lasts.min(4000),
-            1 => self.fault_for(from, &format!("{cut_off} to n1"), lasts),
+            1 => self.draft.fault_for(from, &format!("{cut_off} to n1"), lasts),
             2 | 3 => {
                 self.nodes = 3;
-                self.fault_for(from, "partition n3 from n1", lasts);
+                self.draft.fault_for(from, "partition n3 from n1", lasts);
             }
             4 => {
-                let verb = self.one_of(&["restart", "kill", "power-off", "stall"]);
+                let verb = self.dice.one_of(&["restart", "kill", "power-off", "stall"]);
                 self.is_far_awake = false;
-                self.fault_for(from, &format!("{verb} {far}"), lasts);
+                self.draft.fault_for(from, &format!("{verb} {far}"), lasts);
             }
             5 => {
-                self.fault_for(from - 500, &format!("restart {far}"), 600);
-                self.fault_for(from, &cut_off, lasts);
+                self.draft.fault_for(from - 500, &format!("restart {far}"), 600);
+                self.draft.fault_for(from, &cut_off, lasts);
             }
-            _ => self.fault_for(from, &cut_off, lasts),
+            _ => self.draft.fault_for(from, &cut_off, lasts),
         }
     }
 
@@ -165,9 +144,9 @@ impl Draft {
     fn interrupt(&mut self) {
         let earliest = if self.is_far_awake { self.from.midpoint(self.until) } else { self.until };
         let at = self.dice.between(earliest, self.until + 3000);
-        let verb = self.one_of(&["restart", "restart", "kill", "power-off", "stall", "partition"]);
-        let (node, lasts) = (self.any_node(), self.one_of(&[100, 100, 1000, 1000, 8000]));
-        self.fault_for(at, &format!("{verb} {node}"), lasts);
+        let verb = self.dice.one_of(&["restart", "restart", "kill", "power-off", "stall", "partition"]);
+        let (node, lasts) = (self.any_node(), self.dice.one_of(&[100, 100, 1000, 1000, 8000]));
+        self.draft.fault_for(at, &format!("{verb} {node}"), lasts);
     }
 
     /// Retire a node before the news has reached it, or while it acts on that. No request goes to the second of three, so no
@@ -177,64 +156,69 @@ impl Draft {
             return;
         }
         let at = self.dice.between(self.from.midpoint(self.until), self.until + 3000);
-        let lasts = self.one_of(&[1000, 1000, 8000]);
-        self.fault_for(at, "drain n2", lasts);
+        let lasts = self.dice.one_of(&[1000, 1000, 8000]);
+        self.draft.fault_for(at, "drain n2", lasts);
     }
 
     fn wrong_clock(&mut self) {
-        let (node, sign, by) = (self.any_node(), self.one_of(&["", "-"]), self.one_of(&CLOCK_ERRORS));
+        let (node, sign, by) =
+            (self.any_node(), self.dice.one_of(&["", "-"]), self.dice.one_of(&CLOCK_ERRORS));
         let clock = format!("clock {node} by {sign}{by}");
         match self.dice.below(4) {
             // It is right again before anything else happens, but has stamped a change.
             0 => {
-                self.fault_for(0, &clock, 1000);
-                self.line("topics.other.channels = ['stamped']");
-                self.fault(500, format!("create other/stamped at {node}"));
+                self.draft.fault_for(0, &clock, 1000);
+                self.draft.set("topics.other.channels", ["stamped"]);
+                self.draft.fault(500, format!("create other/stamped at {node}"));
             }
             1 => {
-                let (at, lasts) = (self.meanwhile(), self.one_of(&BRIEFLY));
-                self.fault_for(at, &clock, lasts);
+                let (at, lasts) = (self.meanwhile(), self.dice.one_of(&BRIEFLY));
+                self.draft.fault_for(at, &clock, lasts);
             }
             _ => {
                 let lasts = self.until + self.dice.below(3000);
-                self.fault_for(0, &clock, lasts);
+                self.draft.fault_for(0, &clock, lasts);
             }
         }
     }
 
-    fn text(mut self, seed: u64) -> String {
-        let length = self.end + TAIL_MS;
+    fn into_draft(mut self) -> Draft {
+        let length = self.draft.end_ms + TAIL_MS;
         // Only a long plan sees segments reclaimed, and has to fill some for that.
         let size = if length > 17_000 { 16_000 } else { 0 };
         let per_hour = self.messages * 3_600_000 / length;
 
-        self.faults.sort_by_key(|(at, _)| *at);
-        let faults =
-            String::from_iter(self.faults.iter().map(|(at, text)| format!("    \"{at}ms {text}\",\n")));
-        let (nodes, rest) = (self.nodes, self.lines.join("\n"));
+        let mut draft = Draft::narrow(self.draft.seed, length);
+        draft.set("nodes", self.nodes);
+        draft.set("settings.segment_size", "64KiB");
+        draft.set("settings.msg_timeout", "5s");
         // The channel `old` finishes every message, so that the topic keeps none by itself.
-        format!(
-            "seed = {seed}\nlength = '{length}ms'\nfaults = [\n{faults}]\nsettle = '3m'\naudit = 'clients'\nnodes = {nodes}\n\
-             settings.segment_size = '64KiB'\nsettings.msg_timeout = '5s'\n\
-             topics.t.channels = ['old', 'c']\nconsumers.old.channel = 't/old'\nconsumers.c.channel = 't/c'\n\
-             producers.p.topic = 't'\nproducers.p.rate = '{per_hour}/h'\nproducers.p.size = {size}\n\
-             producers.p.keys.'json:/kind' = 5\n{rest}\n"
-        )
+        draft.set("topics.t.channels", ["old", "c"]);
+        draft.set("consumers.old.channel", "t/old");
+        draft.set("consumers.c.channel", "t/c");
+        draft.set("producers.p.topic", "t");
+        draft.set("producers.p.rate", format!("{per_hour}/h"));
+        draft.set("producers.p.size", size);
+        draft.set("producers.p.keys.'json:/kind'", 5);
+
+        self.draft.sort_faults();
+        draft.add(self.draft);
+        draft
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::{self, Size};
+    use crate::{faults::Size, recipe::Recipe};
 
     #[test]
     fn every_seed_draws_a_valid_plan_and_most_are_brief() {
         let seconds: u64 =
-            (1..=500).map(|seed| mesh::plan(seed, Size::Narrow).unwrap().length.as_secs()).sum();
+            (1..=500).map(|seed| Recipe::of(Size::Narrow).plan(seed).unwrap().length.as_secs()).sum();
         assert!(seconds < 500 * 30, "{seconds}");
 
-        let all = String::from_iter((1..=500).map(draw));
+        let all = String::from_iter((1..=500).map(|seed| draw(seed).to_string()));
         let words = "as new,over nsq,delete t/c,route:t=all,set t/c,by force,promote,dedupe=,dedupe=both,by json:/number,lease=,concurrency,add n,drain n,n3 from n1,by -72h,70000ms";
         words.split(',').for_each(|word| assert!(all.contains(word), "{word}"));
     }

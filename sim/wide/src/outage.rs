@@ -3,29 +3,33 @@
 
 use bruit_machine::dice::Dice;
 
-pub(crate) fn draw(seed: u64) -> String {
+use crate::draft::Draft;
+
+pub(crate) fn draw(seed: u64) -> Draft {
     let mut dice = Dice::new(seed);
-    let faults = String::from_iter(["a1", "b1"].map(|node| {
-        let verb = ["restart", "kill", "power-off"][dice.index(3)];
-        format!("    '{}ms {verb} {node} for 1h',\n", dice.between(15_000, 16_000))
-    }));
-    format!(
-        "seed = {seed}\nlength = '70s'\nfaults = [\n    '0s kill t/c for 1h',\n{faults}]\nsettle = '10m'\naudit = true\n\
-         nodes = {{ a = 2, b = 1 }}\nsettings.warn_after = '10s'\nsettings.when_alone = 'accept'\ntopics.t.channels = ['c']\n\
-         producers.p = {{ topic = 't', rate = '1/s' }}\nconsumers.c.channel = 't/c'\n"
-    )
+    let mut draft = Draft::wide(seed, 70_000);
+    draft.fault(0, "kill t/c for 1h");
+    for node in ["a1", "b1"] {
+        let verb = dice.one_of(&["restart", "kill", "power-off"]);
+        draft.fault(dice.between(15_000, 16_000), format!("{verb} {node} for 1h"));
+    }
+
+    draft.table("nodes", "a = 2, b = 1");
+    draft.set("settings.warn_after", "10s");
+    draft.set("settings.when_alone", "accept");
+    draft.set("topics.t.channels", ["c"]);
+    draft.table("producers.p", "topic = 't', rate = '1/s'");
+    draft.set("consumers.c.channel", "t/c");
+    draft
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::{
-        mesh::{self, Size},
-        paths,
-    };
+    use crate::{faults::Size, paths, recipe::Recipe};
 
     #[test]
     fn doctor_is_judged_on_messages_that_are_unserved_or_at_risk() {
-        let (report, _) = paths::simulate(&mesh::plan(59, Size::Full).unwrap(), 59, false).unwrap();
+        let (report, _) = paths::simulate(&Recipe::of(Size::Full).plan(59).unwrap(), 59, false).unwrap();
         assert!(report.findings.is_empty(), "{}", report.to_text());
         assert!(report.checks.has_judged("told_unserved") && report.checks.has_judged("told_at_risk"));
     }

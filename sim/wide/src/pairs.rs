@@ -53,7 +53,7 @@ impl fmt::Display for Pairs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::{self, Size};
+    use crate::{faults::Size, recipe::Recipe};
 
     /// The names come from the node's own list, so this fails for a new policy until plans draw it.
     #[test]
@@ -61,7 +61,7 @@ mod tests {
         let mut drawn = Pairs::default();
         assert!(bruit_policy::ALL_KEYS.iter().all(|(key, _)| drawn.to_string().contains(key)));
         for seed in 1..=600 {
-            drawn.add(&Pairs::of(&mesh::plan(seed, Size::Short).unwrap()));
+            drawn.add(&Pairs::of(&Recipe::of(Size::Short).plan(seed).unwrap()));
         }
         assert!(drawn.undrawn().is_empty(), "draw these in combined.rs:\n{drawn}");
     }

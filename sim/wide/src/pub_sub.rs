@@ -7,8 +7,10 @@
 
 use std::ops::RangeInclusive;
 
-use bruit_chaos::{Mode, Plan, fault::Kind};
+use bruit_chaos::{Mode, fault::Kind};
 use bruit_machine::dice::Dice;
+
+use crate::draft::Draft;
 
 /// How long a fault lasts, in ms: on both sides of the policies' limits, and of the time in which a node is found to be down.
 const BRIEFLY: [u64; 8] = [100, 400, 1500, 4000, 4000, 8000, 12_000, 17_000];
@@ -23,122 +25,115 @@ const HEALED_MS: u64 = 28_000;
 const MESSAGES: u64 = 20;
 
 /// Times are in milliseconds.
-struct Draft {
+struct PubSub {
+    draft: Draft,
     dice: Dice,
     nodes: Vec<String>,
-    length: u64,
-    faults: Vec<(u64, String)>,
-    lines: Vec<String>,
     /// When nodes are stopped for a restart.
     restarts: Vec<RangeInclusive<u64>>,
 }
 
-/// The text of a seed's narrow plan.
-pub(crate) fn draw(seed: u64) -> String {
+/// A seed's narrow plan.
+pub(crate) fn draw(seed: u64) -> Draft {
     let mut dice = Dice::new(seed);
     let nodes = if dice.chance(700) { 3 } else { 2 };
-    let mut draft =
-        Draft::new(seed, dice.between(10_000, 20_000), (1..=nodes).map(|it| format!("n{it}")).collect());
-    draft.trouble();
-    let length = draft.length;
-    draft.add_to(&format!(
-        "seed = {seed}\nlength = '{length}ms'\nfaults = [\n]\nsettle = '3m'\naudit = 'clients'\nnodes = {nodes}\n\
-         settings.segment_size = '64KiB'\nsettings.msg_timeout = '5s'\n"
-    ))
+    let mut draft = Draft::narrow(seed, dice.between(10_000, 20_000));
+    draft.set("nodes", nodes);
+    draft.set("settings.segment_size", "64KiB");
+    draft.set("settings.msg_timeout", "5s");
+
+    let mut pub_sub = PubSub::new(draft, (1..=nodes).map(|it| format!("n{it}")).collect());
+    pub_sub.trouble();
+    pub_sub.with_topics()
 }
 
-/// Add both topics to the `text` of a wide plan.
-pub(crate) fn add(text: &str, seed: u64, length_ms: u64, nodes: Vec<String>) -> String {
+/// Add both topics to a wide plan.
+pub(crate) fn add(draft: &mut Draft, nodes: Vec<String>) {
     // Whoever runs a plan that is invalid is told so.
-    let faults = Plan::parse(text, "plan".as_ref(), Mode::Simulation).map(|plan| plan.schedule(seed));
+    let faults = draft.plan(Mode::Simulation).map(|plan| plan.schedule(draft.seed));
     let restarts = faults.iter().flatten().filter(|it| it.kind == Kind::Restart);
     let restarts =
         restarts.map(|it| it.at.as_millis() as u64..=(it.at + it.lasts).as_millis() as u64).collect();
-    Draft { restarts, ..Draft::new(seed, length_ms, nodes) }.add_to(text)
+    draft.add(PubSub { restarts, ..PubSub::new(draft.part(), nodes) }.with_topics());
 }
 
-impl Draft {
-    fn new(seed: u64, length: u64, nodes: Vec<String>) -> Self {
-        Self {
-            dice: Dice::new(seed).fork(19),
-            nodes,
-            length,
-            faults: Vec::new(),
-            lines: Vec::new(),
-            restarts: Vec::new(),
-        }
+impl PubSub {
+    fn new(draft: Draft, nodes: Vec<String>) -> Self {
+        Self { dice: Dice::new(draft.seed).fork(19), draft, nodes, restarts: Vec::new() }
     }
 
-    fn add_to(mut self, text: &str) -> String {
+    fn with_topics(mut self) -> Draft {
         self.broadcast();
         self.unused();
         self.unclaimed();
-        self.faults.sort_by_key(|(at, _)| *at);
-        let faults = String::from_iter(self.faults.iter().map(|(at, it)| format!("    \"{at}ms {it}\",\n")));
-        text.replacen("faults = [\n", &format!("faults = [\n{faults}"), 1) + &self.lines.join("\n") + "\n"
-    }
-
-    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.dice.index(choices.len())]
+        self.draft.sort_faults();
+        self.draft
     }
 
     fn any_node(&mut self) -> String {
         self.nodes[self.dice.index(self.nodes.len())].clone()
     }
 
-    fn fault_for(&mut self, at: u64, text: &str, lasts: u64) {
-        self.faults.push((at, format!("{text} for {lasts}ms")));
-    }
-
     /// Have hosts come and go, one fault after the other, and make the plan outlast that.
     fn trouble(&mut self) {
         let mut now = self.dice.between(1500, 7000);
-        for turn in 0..self.one_of(&[0, 1, 1, 1, 1, 1, 2, 2]) {
-            let lasts = if self.dice.chance(50) { self.one_of(&LONG) } else { self.one_of(&BRIEFLY) };
+        for turn in 0..self.dice.one_of(&[0, 1, 1, 1, 1, 1, 2, 2]) {
+            let lasts =
+                if self.dice.chance(50) { self.dice.one_of(&LONG) } else { self.dice.one_of(&BRIEFLY) };
             let (node, last) = (self.any_node(), format!("n{}", self.nodes.len()));
             let fault = match self.dice.below(12) {
                 0 | 1 if turn == 0 => {
-                    self.faults.push((now + 1, format!("add {last}")));
+                    self.draft.fault(now + 1, format!("add {last}"));
                     if self.dice.chance(600) {
                         now += 1000;
                         continue;
                     }
                     format!("partition {last}")
                 }
-                2 => format!("partition {last} {} n1", self.one_of(&["from", "to"])),
-                3 => format!("{} all", self.one_of(&["kill", "power-off"])),
+                2 => format!("partition {last} {} n1", self.dice.one_of(&["from", "to"])),
+                3 => format!("{} all", self.dice.one_of(&["kill", "power-off"])),
                 4 if self.nodes.len() > 2 => format!("drain {node}"),
                 5..=8 => {
-                    format!("{} {node}", self.one_of(&["restart", "restart", "kill", "power-off", "stall"]))
+                    format!(
+                        "{} {node}",
+                        self.dice.one_of(&["restart", "restart", "kill", "power-off", "stall"])
+                    )
                 }
                 _ => format!("partition {node}"),
             };
-            self.fault_for(now, &fault, lasts);
-            self.restarts.extend(fault.starts_with("restart").then_some(now..=now + lasts));
+            self.draft.fault_for(now, &fault, lasts);
+            let is_restart = self.draft.faults.last().is_some_and(|it| it.is(Kind::Restart));
+            self.restarts.extend(is_restart.then_some(now..=now + lasts));
             now += lasts + self.dice.between(200, 3000);
         }
-        self.length = self.length.max(now + if self.dice.chance(200) { HEALED_MS } else { 2000 });
+        self.draft.length_ms =
+            self.draft.length_ms.max(now + if self.dice.chance(200) { HEALED_MS } else { 2000 });
 
         if self.dice.chance(350) {
-            let (node, sign, by) = (self.any_node(), self.one_of(&["", "-"]), self.one_of(&CLOCK_ERRORS));
-            let at = if self.dice.chance(400) { 0 } else { self.dice.below(self.length) };
-            let lasts = self.dice.between(1000, self.length);
-            self.fault_for(at, &format!("clock {node} by {sign}{by}"), lasts);
+            let (node, sign, by) =
+                (self.any_node(), self.dice.one_of(&["", "-"]), self.dice.one_of(&CLOCK_ERRORS));
+            let at = if self.dice.chance(400) { 0 } else { self.dice.below(self.draft.length_ms) };
+            let lasts = self.dice.between(1000, self.draft.length_ms);
+            self.draft.fault_for(at, &format!("clock {node} by {sign}{by}"), lasts);
         }
     }
 
     fn producer(&mut self, topic: &str) {
-        let per_hour = MESSAGES * 3_600_000 / self.length.min(60_000);
+        let per_hour = MESSAGES * 3_600_000 / self.draft.length_ms.min(60_000);
         // Only a long plan sees segments reclaimed, and has to fill some for that.
-        let size = if self.length > 30_000 { 8000 } else { 0 };
-        self.lines.push(format!(
-            "producers.{topic}-web = {{ topic = '{topic}', rate = '{per_hour}/h', size = {size} }}"
-        ));
+        let size = if self.draft.length_ms > 30_000 { 8000 } else { 0 };
+        self.draft.table(
+            &format!("producers.{topic}-web"),
+            &format!("topic = '{topic}', rate = '{per_hour}/h', size = {size}"),
+        );
     }
 
     fn consumer(&mut self, name: &str, source: &str, protocols: &[&str]) {
-        let (node, protocol) = (self.any_node(), self.one_of(protocols));
-        self.lines.push(format!("consumers.{name} = {{ {source}, at = '{node}', protocol = '{protocol}' }}"));
+        let (node, protocol) = (self.any_node(), self.dice.one_of(protocols));
+        self.draft.table(
+            &format!("consumers.{name}"),
+            &format!("{source}, at = '{node}', protocol = '{protocol}'"),
+        );
     }
 
     fn broadcast(&mut self) {
@@ -146,57 +141,63 @@ impl Draft {
         self.consumer("cache", "broadcast = 'news'", &["nsq", "http"]);
         if self.dice.chance(600) {
             self.consumer("guest", "broadcast = 'news'", &["nsq", "nsq", "http"]);
-            let [at, lasts] = [(); 2].map(|()| self.dice.between(1, self.length / 2));
-            self.fault_for(at, "kill guest", lasts);
+            let [at, lasts] = [(); 2].map(|()| self.dice.between(1, self.draft.length_ms / 2));
+            self.draft.fault_for(at, "kill guest", lasts);
         }
     }
 
     fn unused(&mut self) {
         // A consumer without messages hears from its node every 4 s.
-        let limit = self.one_of(&[5000, 5000, 8000]);
-        self.lines.push(format!("policies.'news/*'.unused = '{limit}ms'\npolicies.news.unclaimed = '2s'"));
+        let limit = self.dice.one_of(&[5000, 5000, 8000]);
+        self.draft.set("policies.'news/*'.unused", format!("{limit}ms"));
+        self.draft.set("policies.news.unclaimed", "2s");
         if self.dice.chance(800) {
-            self.lines.push("topics.news.channels = ['stays', 'leaves']".to_owned());
+            self.draft.set("topics.news.channels", ["stays", "leaves"]);
             self.consumer("stays", "channel = 'news/stays'", &["nsq", "nsq", "http"]);
         } else {
-            self.lines.push("topics.news.channels = ['leaves']".to_owned());
+            self.draft.set("topics.news.channels", ["leaves"]);
         }
 
         self.consumer("leaves", "channel = 'news/leaves'", &["nsq"]);
-        let at = self.dice.between(500, self.length / 3);
+        let at = self.dice.between(500, self.draft.length_ms / 3);
         // It comes back in time, just as the channel goes, or when the plan is over.
         let close = limit + self.dice.below(3000);
-        let lasts = self.one_of(&[limit / 2, close, close, self.length, self.length]);
-        self.fault_for(at, "kill leaves", lasts);
+        let lasts = self.dice.one_of(&[limit / 2, close, close, self.draft.length_ms, self.draft.length_ms]);
+        self.draft.fault_for(at, "kill leaves", lasts);
         if self.dice.chance(200) {
             let paused = at + self.dice.below(limit);
-            self.fault_for(paused.min(self.length - 1), "pause news/leaves", lasts);
+            self.draft.fault_for(paused.min(self.draft.length_ms - 1), "pause news/leaves", lasts);
         }
     }
 
     fn unclaimed(&mut self) {
-        let limit = self.one_of(&["2s", "2s", "6s", "10m"]);
-        self.lines.push(format!("topics.inbox.channels = ['first']\npolicies.inbox.unclaimed = '{limit}'"));
+        let limit = self.dice.one_of(&["2s", "2s", "6s", "10m"]);
+        self.draft.set("topics.inbox.channels", ["first"]);
+        self.draft.set("policies.inbox.unclaimed", limit);
         self.producer("inbox");
         self.consumer("first", "channel = 'inbox/first'", &["nsq"]);
-        let (at, over) =
-            (self.dice.between(self.length / 3, self.length - 1500), self.one_of(&["", " over nsq"]));
+        let (at, over) = (
+            self.dice.between(self.draft.length_ms / 3, self.draft.length_ms - 1500),
+            self.dice.one_of(&["", " over nsq"]),
+        );
         // A known weakness: an owner that is away meanwhile repeats its backlog, which a calm mesh must not.
         let restart = self.restarts.iter().find(|it| it.contains(&at));
-        let at = restart.map_or(at, |it| (it.end() + 100).min(self.length - 1));
-        self.faults.push((at, format!("create inbox/first{over}")));
+        let at = restart.map_or(at, |it| (it.end() + 100).min(self.draft.length_ms - 1));
+        self.draft.fault(at, format!("create inbox/first{over}"));
         if self.dice.chance(250) {
             self.consumer("tail", "broadcast = 'inbox'", &["nsq"]);
             let left = self.dice.between(500, at);
-            self.fault_for(left, "kill tail", self.length);
+            self.draft.fault_for(left, "kill tail", self.draft.length_ms);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use bruit_chaos::Plan;
+
     use super::*;
-    use crate::mesh::{self, Size};
+    use crate::{faults::Size, recipe::Recipe};
 
     /// Settings that the checks know nothing of play the part of a bug.
     #[test]
@@ -242,10 +243,10 @@ mod tests {
     #[test]
     fn every_seed_draws_a_valid_plan_and_most_are_brief() {
         let seconds: u64 =
-            (1..=500).map(|seed| mesh::plan(seed, Size::NarrowPubSub).unwrap().length.as_secs()).sum();
+            (1..=500).map(|seed| Recipe::of(Size::NarrowPubSub).plan(seed).unwrap().length.as_secs()).sum();
         assert!(seconds < 500 * 30, "{seconds}");
 
-        let all = String::from_iter((1..=500).map(draw));
+        let all = String::from_iter((1..=500).map(|seed| draw(seed).to_string()));
         let words = "add n,drain n,kill all,n3 from n1,by -120h,for 60000ms,pause news,kill tail,'http'";
         words.split(',').for_each(|word| assert!(all.contains(word), "{word}"));
     }

@@ -4,10 +4,13 @@
 //! or as the first of a tiny plan to go. So every loss without a named excuse is the nodes' fault.
 
 use anyhow::Result;
-use bruit_chaos::{Mode, Plan};
+use bruit_chaos::{Mode, fault::Kind};
 use bruit_machine::dice::Dice;
 
-use crate::mesh::OLDER;
+use crate::{
+    draft::{Draft, Fault},
+    mesh::OLDER,
+};
 
 /// Within how many ms the hosts of one scale-in are told to stop. The longer spreads outlast a takeover.
 const SPREADS: [u64; 6] = [0, 0, 50, 400, 3000, 10_000];
@@ -21,30 +24,26 @@ const TAIL_MS: u64 = 3000;
 /// The same if it is to show a topic that has halted. Only a refusal so long after the last fault has no excuse.
 const HALTED_TAIL_MS: u64 = 105_000;
 /// The ways in which a topic gets a home.
-const HOMES: [&str; 3] =
-    ["policies.t.home = 'one'", "policies.'t/c'.order = 'all'", "policies.t.dedupe = '1h by body'"];
+const HOMES: [(&str, &str); 3] =
+    [("policies.t.home", "one"), ("policies.'t/c'.order", "all"), ("policies.t.dedupe", "1h by body")];
 
 /// Faults that follow each other. Times are in milliseconds.
 struct Series {
     dice: Dice,
     /// The nodes that may go.
     nodes: Vec<String>,
-    /// One that runs an older release. It would pass nothing on, so it gets no SIGTERM.
+    /// One that runs another binary. It gets no SIGTERM, and goes only `when safe`.
     older: Option<&'static str>,
     /// When the next fault may begin.
     now: u64,
     /// The last clauses of each `replace`.
     clauses: &'static str,
-    faults: Vec<(u64, String)>,
+    faults: Vec<Fault>,
 }
 
 impl Series {
     fn new(dice: Dice, nodes: Vec<String>, now: u64) -> Self {
         Self { dice, nodes, older: None, now, clauses: "with stranded=excused", faults: Vec::new() }
-    }
-
-    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.dice.index(choices.len())]
     }
 
     fn any_node(&mut self) -> String {
@@ -53,8 +52,9 @@ impl Series {
 
     /// Add a fault that takes hosts. Return when the next ones start, unless it has to wait.
     fn take(&mut self, at: u64, verb: &str, nodes: &str, clauses: &str) -> u64 {
-        let (address, lasts) = (self.one_of(&["a new address", "the same address"]), self.one_of(&VACANCIES));
-        self.faults.push((at, format!("{verb} {nodes} at {address} for {lasts}ms {clauses}")));
+        let (address, lasts) =
+            (self.dice.one_of(&["a new address", "the same address"]), self.dice.one_of(&VACANCIES));
+        self.faults.push(Fault::new(at, format!("{verb} {nodes} at {address} for {lasts}ms {clauses}")));
         at + lasts
     }
 
@@ -68,7 +68,7 @@ impl Series {
     /// Stop so many hosts, with one fault or with one for each.
     fn scale_in(&mut self, count: usize) {
         let nodes = self.choose(count);
-        let (spread, from) = (self.one_of(&SPREADS), self.now);
+        let (spread, from) = (self.dice.one_of(&SPREADS), self.now);
         for group in if spread == 0 { vec![nodes.join(",")] } else { nodes } {
             let at = from + self.dice.between(0, spread);
             self.now = self.now.max(self.take(at, "replace", &group, self.clauses));
@@ -97,13 +97,13 @@ impl Series {
             _ => format!("delay {node} by 300ms"),
         };
         let at = (self.now + self.dice.below(3000)).saturating_sub(2500);
-        let lasts = self.one_of(&[1000, 3000, 6000, 12_000]);
-        self.faults.push((at, format!("{what} for {lasts}ms")));
+        let lasts = self.dice.one_of(&[1000, 3000, 6000, 12_000]);
+        self.faults.push(Fault::new(at, format!("{what} for {lasts}ms")));
     }
 
     /// One or two waves of SIGTERM, which meet a backlog.
     fn waves(&mut self) {
-        for _ in 0..self.one_of(&[1, 1, 1, 2]) {
+        for _ in 0..self.dice.one_of(&[1, 1, 1, 2]) {
             if self.dice.chance(400) {
                 self.hinder();
             }
@@ -119,10 +119,14 @@ impl Series {
         let count = self.several();
         let going = self.choose(count);
         let staying = Vec::from_iter(self.nodes.iter().filter(|it| !going.contains(it)).cloned());
-        let (going, lasts) = (going.join(","), self.one_of(&[2000, 5000, 8000]));
-        self.faults.push((self.now, format!("partition {going} from {} for {lasts}ms", staying.join(","))));
+        let (going, lasts) = (going.join(","), self.dice.one_of(&[2000, 5000, 8000]));
+        self.faults.push(Fault::new(
+            self.now,
+            format!("partition {going} from {} for {lasts}ms", staying.join(",")),
+        ));
         if misses_route {
-            self.faults.push((self.now + 500, format!("set in at {} with route:t=all", staying[0])));
+            self.faults
+                .push(Fault::new(self.now + 500, format!("set in at {} with route:t=all", staying[0])));
         }
 
         let signal = self.now + self.dice.between(lasts / 2, lasts + 1000);
@@ -138,7 +142,7 @@ impl Series {
             self.scale_in(1);
         }
         for _ in 1..self.nodes.len() {
-            let pause = self.one_of(&[1500, 4000, 9000, SAFE_AFTER_MS, SAFE_AFTER_MS, 65_000]);
+            let pause = self.dice.one_of(&[1500, 4000, 9000, SAFE_AFTER_MS, SAFE_AFTER_MS, 65_000]);
             self.now += pause;
             if pause >= SAFE_AFTER_MS && self.dice.chance(500) {
                 self.vanish("when safe");
@@ -149,28 +153,22 @@ impl Series {
     }
 }
 
-fn line((at, fault): &(u64, String)) -> String {
-    format!("    \"{at}ms {fault}\",\n")
-}
-
-/// Add to the `text` of a seed's plan.
-pub(crate) fn add(text: &str, seed: u64) -> Result<String> {
-    let is_mixed = text.contains(".binary = ");
+pub(crate) fn add(draft: &mut Draft) -> Result<()> {
+    let is_mixed = draft.has(&format!("hosts.{OLDER}.binary"));
     let mode = if is_mixed { Mode::Real { nodes: 3, has_program: false } } else { Mode::Simulation };
-    let parse = |text: &str| Plan::parse(text, "plan".as_ref(), mode);
-    let plan = parse(text)?;
+    let plan = draft.plan(mode)?;
     let present = plan.nodes.iter().enumerate().filter(|(position, _)| !plan.adds(*position));
     let nodes = Vec::from_iter(present.map(|(_, (name, _))| name.clone()));
     // Nothing is passed on of a topic that is to be on one disk.
-    if nodes.len() < 2 || text.contains(".copies = \"1\"") {
-        return Ok(text.to_owned());
+    if nodes.len() < 2 || draft.policies("copies").any(|copies| copies == "1") {
+        return Ok(());
     }
 
-    let length = plan.length.as_millis() as u64;
-    let mut series = Series::new(Dice::new(seed).fork(20), nodes, 0);
+    let length = draft.length_ms;
+    let mut series = Series::new(Dice::new(draft.seed).fork(20), nodes, 0);
     series.older = is_mixed.then_some(OLDER);
     // A stopping node cannot know that the other copy is damaged or old.
-    if [" damage ", " restore ", " clone "].iter().any(|verb| text.contains(verb)) {
+    if plan.faults.iter().any(|it| matches!(it.kind, Kind::Damage | Kind::Restore | Kind::Clone)) {
         series.clauses = "when safe with stranded=excused";
     }
     series.now = series.dice.between(1000, length / 2);
@@ -185,21 +183,20 @@ pub(crate) fn add(text: &str, seed: u64) -> Result<String> {
         series.now += series.dice.between(2000, length);
     }
 
-    let mut text = text.to_owned();
     if series.dice.chance(600) {
-        let time = series.one_of(&FORGET_AFTER);
-        let newer = plan.nodes.iter().filter(|(name, _)| !is_mixed || name != OLDER);
-        text = String::from_iter(newer.map(|(name, _)| format!("settings.{name}.forget_after = '{time}'\n")))
-            + &text;
-    }
-    for fault in &series.faults {
-        // A plan is invalid if two faults stop a node at once.
-        let longer = text.replacen("faults = [\n", &format!("faults = [\n{}", line(fault)), 1);
-        if parse(&longer).is_ok() {
-            text = longer;
+        let time = series.dice.one_of(&FORGET_AFTER);
+        for (name, _) in plan.nodes.iter().filter(|(name, _)| series.older != Some(name)) {
+            draft.set(&format!("settings.{name}.forget_after"), time);
         }
     }
-    Ok(text)
+    for fault in series.faults {
+        // A plan is invalid if two faults stop a node at once.
+        draft.faults.insert(0, fault);
+        if draft.plan(mode).is_err() {
+            draft.faults.remove(0);
+        }
+    }
+    Ok(())
 }
 
 /// What a tiny plan is about.
@@ -214,8 +211,8 @@ enum Theme {
     Turnover,
 }
 
-/// The text of a seed's tiny plan. Each node has a producer that is told of lone `OK`s.
-pub(crate) fn draw(seed: u64) -> String {
+/// A seed's tiny plan. Each node has a producer that is told of lone `OK`s.
+pub(crate) fn draw(seed: u64) -> Draft {
     use Theme::{Home, LateRoute, ShortOutage, Turnover, Waves};
 
     let mut dice = Dice::new(seed).fork(20);
@@ -237,57 +234,64 @@ pub(crate) fn draw(seed: u64) -> String {
     }
     let length = series.now + if theme == Home { HALTED_TAIL_MS } else { TAIL_MS };
 
-    let mut lines = vec!["topics.t.channels = ['c']".to_owned()];
+    let mut draft = Draft::narrow(seed, length);
+    draft.set("nodes", count);
+    draft.set("settings.segment_size", "64KiB");
+    draft.set("settings.msg_timeout", "5s");
+    // With a brief `warn_after`, a run need not wait a minute for an alarm.
+    draft.set("settings.warn_after", "5s");
+    draft.set("topics.t.channels", ["c"]);
+
     // Three large messages exceed what a stand-in gets at once.
-    let (size, rate) = if has_backlog { (series.one_of(&[0, 12_000]), "1/s") } else { (0, "10/m") };
+    let (size, rate) = if has_backlog { (series.dice.one_of(&[0, 12_000]), "1/s") } else { (0, "10/m") };
     let via = if theme == LateRoute { ", via = 'in'" } else { "" };
     for node in &nodes {
         let defer = if has_backlog && series.dice.chance(150) { "15s" } else { "0s" };
-        lines.push(format!(
-            "producers.p{node} = {{ topic = 't', at = '{node}', protocol = 'http', rate = '{rate}', size = {size}, defer = '{defer}'{via} }}"
-        ));
+        draft.table(&format!("producers.p{node}"), &format!("topic = 't', at = '{node}', protocol = 'http', rate = '{rate}', size = {size}, defer = '{defer}'{via}"));
     }
 
     let has_dead_letters = has_backlog && series.dice.chance(250);
-    let (protocol, poison) = (series.one_of(&["nsq", "http"]), if has_dead_letters { 40 } else { 0 });
-    lines.push(format!("consumers.c = {{ channel = 't/c', protocol = '{protocol}', poison = '{poison}%' }}"));
+    let (protocol, poison) = (series.dice.one_of(&["nsq", "http"]), if has_dead_letters { 40 } else { 0 });
+    draft.table("consumers.c", &format!("channel = 't/c', protocol = '{protocol}', poison = '{poison}%'"));
     if has_dead_letters {
-        lines.push("policies.'t/c'.max-attempts = 1".to_owned());
+        draft.set("policies.'t/c'.max-attempts", 1);
     } else if has_backlog {
-        series.faults.push((series.dice.below(from), format!("kill t/c for {length}ms")));
+        series.faults.push(Fault::new(series.dice.below(from), format!("kill t/c for {length}ms")));
     }
     if theme == Home || series.dice.chance(200) {
-        lines.push(series.one_of(&HOMES).to_owned());
+        let (key, value) = series.dice.one_of(&HOMES);
+        draft.set(key, value);
     }
     // Only then does a host take publishes while it is out of reach by itself.
     if theme == LateRoute || (theme == ShortOutage && series.dice.chance(500)) {
-        lines.push("settings.when_alone = 'accept'".to_owned());
+        draft.set("settings.when_alone", "accept");
     }
     // Forgetting a home would end a halt.
     if theme != Home && series.dice.chance(if has_backlog { 300 } else { 700 }) {
-        lines.push(format!("settings.forget_after = '{}'", series.one_of(&FORGET_AFTER)));
+        draft.set("settings.forget_after", series.dice.one_of(&FORGET_AFTER));
     }
 
     series.faults.sort();
-    let (faults, rest) = (String::from_iter(series.faults.iter().map(line)), lines.join("\n"));
-    // With a brief `warn_after`, a run need not wait a minute for an alarm.
-    format!(
-        "seed = {seed}\nlength = '{length}ms'\nfaults = [\n{faults}]\nsettle = '3m'\naudit = 'clients'\nnodes = {count}\n\
-         settings.segment_size = '64KiB'\nsettings.msg_timeout = '5s'\nsettings.warn_after = '5s'\n{rest}\n"
-    )
+    draft.faults = series.faults;
+    draft
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::{self, Hosts, Size, Slow, plan_on};
+    use crate::{
+        faults::Size,
+        mesh::Hosts,
+        recipe::{Recipe, Slow},
+    };
 
     #[test]
     fn plans_of_each_size_replace_hosts_in_every_way() {
         for size in [Size::Full, Size::Short, Size::Narrow] {
             let slow = Slow { replacements: true, ..Slow::default() };
-            let all =
-                String::from_iter((1..=40).map(|seed| plan_on(seed, size, slow).unwrap().to_toml(seed)));
+            let all = String::from_iter(
+                (1..=40).map(|seed| Recipe { slow, ..Recipe::of(size) }.plan(seed).unwrap().to_toml(seed)),
+            );
             let words = "replace n1 at|destroy n|a new address|the same address|when safe|forget_after| stall | partition ";
             words.split('|').for_each(|word| assert!(all.contains(word), "{size:?}: {word}"));
             let mut targets = all.split(" replace ").skip(1).filter_map(|rest| rest.split(' ').next());
@@ -297,22 +301,24 @@ mod tests {
 
     #[test]
     fn tiny_plans_replace_hosts_under_homes_late_routes_and_short_outages() {
-        let texts = Vec::from_iter((1..=100).map(draw));
-        for text in &texts {
-            Plan::parse(text, "plan".as_ref(), Mode::Simulation).unwrap();
+        let drafts = Vec::from_iter((1..=100).map(draw));
+        for draft in &drafts {
+            draft.plan(Mode::Simulation).unwrap();
         }
-        let all = texts.concat();
-        for words in HOMES.into_iter().chain(["with route:t=all", "via = 'in'", " for 8000ms"]) {
+        for (key, value) in HOMES {
+            assert!(drafts.iter().any(|draft| draft.get(key) == Some(value)), "{key}");
+        }
+        let all = String::from_iter(drafts.iter().map(Draft::to_string));
+        for words in ["with route:t=all", "via = 'in'", " for 8000ms"] {
             assert!(all.contains(words), "{words}");
         }
     }
 
     #[test]
-    fn an_older_release_neither_gets_the_setting_nor_has_to_pass_anything_on() {
-        let binary = std::env::current_exe().unwrap();
-        let texts = (1..=30)
-            .map(|seed| add(&mesh::draw(seed, Size::Full, Hosts::Real, Some(&binary)), seed).unwrap());
-        let all = String::from_iter(texts);
+    fn another_binary_neither_gets_the_setting_nor_has_to_pass_anything_on() {
+        let (older, slow) = (std::env::current_exe().ok(), Slow { replacements: true, ..Slow::default() });
+        let recipe = Recipe { size: Size::Full, hosts: Hosts::Real, slow, older };
+        let all = String::from_iter((1..=30).map(|seed| recipe.draw(seed).unwrap().to_string()));
         assert!(
             ["replace n2", "destroy n1", "n2.forget_after"].iter().all(|words| all.contains(words)),
             "{all}"

@@ -3,28 +3,30 @@
 //! A stall of a second goes unnoticed. After two or three the node is marked down, and a longer one reaches its failover.
 
 use anyhow::Result;
-use bruit_chaos::{Mode, Plan};
+use bruit_chaos::Mode;
 use bruit_machine::dice::Dice;
+
+use crate::draft::Draft;
 
 /// How long a tiny plan goes on after its last fault. A backoff that has outlived the stall shows by then.
 const TAIL_MS: u64 = 5000;
 
 /// Faults that follow each other. Times are in milliseconds.
 struct Series {
+    draft: Draft,
     dice: Dice,
     /// When the next one may begin.
     now: u64,
-    faults: String,
 }
 
 impl Series {
-    fn new(seed: u64, from: u64) -> Self {
-        let mut dice = Dice::new(seed).fork(19);
-        Self { now: from + dice.below(2000), dice, faults: String::new() }
+    fn new(draft: Draft, from: u64) -> Self {
+        let mut dice = Dice::new(draft.seed).fork(19);
+        Self { now: from + dice.below(2000), dice, draft }
     }
 
-    fn fault(&mut self, text: &str, lasts: u64) {
-        self.faults += &format!("    \"{}ms {text} for {lasts}ms\",\n", self.now);
+    fn fault(&mut self, words: &str, lasts: u64) {
+        self.draft.fault_for(self.now, words, lasts);
     }
 
     /// Stall a node once, or again and again at about the same pace. None begins after `latest`.
@@ -48,20 +50,19 @@ impl Series {
     }
 }
 
-/// Add to the `text` of a seed's plan.
-pub(crate) fn add(text: &str, seed: u64) -> Result<String> {
-    let plan = Plan::parse(text, "plan".as_ref(), Mode::Simulation)?;
-    let length = plan.length.as_millis() as u64;
-    let mut series = Series::new(seed, 0);
-    series.now += series.dice.below(length / 2);
-    let (node, _) = &plan.nodes[series.dice.index(plan.nodes.len())];
-    series.stall(node, length);
-    Ok(text.replacen("faults = [\n", &format!("faults = [\n{}", series.faults), 1))
+pub(crate) fn add(draft: &mut Draft) -> Result<()> {
+    let plan = draft.plan(Mode::Simulation)?;
+    let mut series = Series::new(draft.part(), 0);
+    series.now += series.dice.below(draft.length_ms / 2);
+    let (node, _) = series.dice.one_of(&plan.nodes);
+    series.stall(&node, draft.length_ms);
+    draft.add(series.draft);
+    Ok(())
 }
 
-/// The text of a seed's tiny plan. Each node has a producer that is told of lone `OK`s, and one has the consumer of each channel.
-pub(crate) fn draw(seed: u64) -> String {
-    let mut series = Series::new(seed, 3000);
+/// A seed's tiny plan. Each node has a producer that is told of lone `OK`s, and one has the consumer of each channel.
+pub(crate) fn draw(seed: u64) -> Draft {
+    let mut series = Series::new(Draft::narrow(seed, 0), 3000);
     let nodes = [2, 2, 3, 3, 4][series.dice.index(5)];
     for _ in 0..[1, 1, 2, 3][series.dice.index(4)] {
         let node = format!("n{}", series.dice.between(1, nodes));
@@ -75,36 +76,42 @@ pub(crate) fn draw(seed: u64) -> String {
         }
     }
 
-    let mut clients = String::new();
+    let Series { mut draft, mut dice, now } = series;
+    draft.length_ms = now + TAIL_MS;
+    draft.set("nodes", nodes);
+    draft.set("topics.t.channels", ["tcp", "web"]);
     for node in 1..=nodes {
-        clients += &format!(
-            "producers.p{node} = {{ topic = 't', at = 'n{node}', protocol = 'http', rate = '2/s' }}\n"
+        draft.table(
+            &format!("producers.p{node}"),
+            &format!("topic = 't', at = 'n{node}', protocol = 'http', rate = '2/s'"),
         );
     }
     for (channel, protocol) in [("tcp", "nsq"), ("web", "http")] {
-        let node = series.dice.between(1, nodes);
-        clients += &format!(
-            "consumers.{channel} = {{ channel = 't/{channel}', at = 'n{node}', protocol = '{protocol}' }}\n"
+        let node = dice.between(1, nodes);
+        draft.table(
+            &format!("consumers.{channel}"),
+            &format!("channel = 't/{channel}', at = 'n{node}', protocol = '{protocol}'"),
         );
     }
-    let (length, faults) = (series.now + TAIL_MS, series.faults);
-    format!(
-        "seed = {seed}\nlength = '{length}ms'\nfaults = [\n{faults}]\nsettle = '3m'\naudit = 'clients'\nnodes = {nodes}\n\
-         topics.t.channels = ['tcp', 'web']\n{clients}"
-    )
+    draft
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::mesh::{Size, Slow, plan, plan_on};
+    use bruit_chaos::fault::Kind;
+
+    use crate::{
+        faults::Size,
+        recipe::{Recipe, Slow},
+    };
 
     #[test]
     fn ordinary_seeds_stall_a_node_once_and_repeatedly_also_among_two() {
         for size in [Size::Full, Size::Narrow] {
-            let plans = Vec::from_iter((1..=200).map(|seed| plan(seed, size).unwrap()));
+            let plans = Vec::from_iter((1..=200).map(|seed| Recipe::of(size).plan(seed).unwrap()));
             let stalls = |nodes, wanted: fn(usize) -> bool| {
                 let mut plans = plans.iter().filter(|plan| plan.nodes.len() == nodes);
-                plans.any(|plan| wanted(plan.to_toml(1).matches(" stall ").count()))
+                plans.any(|plan| wanted(plan.faults.iter().filter(|it| it.kind == Kind::Stall).count()))
             };
             assert!(stalls(2, |count| count == 1) && stalls(2, |count| count >= 4), "{size:?}");
             assert!(stalls(3, |count| count >= 4), "{size:?}");
@@ -114,11 +121,11 @@ mod tests {
     #[test]
     fn every_plan_can_have_stalls() {
         for (seed, size) in (1..=60).zip([Size::Full, Size::Short, Size::Narrow].into_iter().cycle()) {
-            let text = plan_on(seed, size, Slow { stalls: true, ..Slow::default() }).unwrap().to_toml(seed);
-            assert!(
-                [" stall ", " restart ", " kill ", " power-off "].iter().any(|it| text.contains(it)),
-                "{text}"
-            );
+            let plan = Recipe { slow: Slow { stalls: true, ..Slow::default() }, ..Recipe::of(size) }
+                .plan(seed)
+                .unwrap();
+            let kinds = [Kind::Stall, Kind::Restart, Kind::Kill, Kind::PowerOff];
+            assert!(plan.faults.iter().any(|it| kinds.contains(&it.kind)), "{}", plan.to_toml(seed));
         }
     }
 }

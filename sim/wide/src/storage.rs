@@ -5,44 +5,45 @@
 
 use bruit_machine::dice::Dice;
 
+use crate::draft::Draft;
+
 /// When the first backlog is about to count as cold, and when the late consumers come, ms.
 const COLD: u64 = 14_000;
 const CONSUMED: u64 = 40_000;
 
-pub(crate) fn draw(seed: u64) -> String {
+pub(crate) fn draw(seed: u64) -> Draft {
     let mut dice = Dice::new(seed);
     let nodes = dice.between(1, 3);
-    let mut faults = vec!["6s kill producers for 43s".to_owned()];
-    let mut queues = String::new();
+    let mut draft = Draft::wide(seed, 50_000);
+    draft.set("nodes", nodes);
+    draft.table("settings", "segment_size = '256KiB', cache_size = '256KiB'");
+    draft.fault(6_000, "kill producers for 43s");
     for topic in 0..dice.between(6, 9) {
-        queues += &format!(
-            "topics.t{topic}.channels = ['c']\n\
-             consumers.c{topic}.channel = 't{topic}/c'\n\
-             producers.p{topic} = {{ topic = 't{topic}', rate = '8/s', size = '2000' }}\n"
+        draft.set(&format!("topics.t{topic}.channels"), ["c"]);
+        draft.set(&format!("consumers.c{topic}.channel"), format!("t{topic}/c"));
+        draft.table(
+            &format!("producers.p{topic}"),
+            &format!("topic = 't{topic}', rate = '8/s', size = '2000'"),
         );
         // What the other consumers finish leaves segments to be cleaned.
         if dice.chance(750) {
-            faults.push(format!("0s kill c{topic} for {}ms", CONSUMED - dice.between(0, 20_000)));
+            draft.fault_for(0, &format!("kill c{topic}"), CONSUMED - dice.between(0, 20_000));
         }
         if dice.chance(200) {
-            queues += &format!("policies.t{topic}.keep = '1h'\n");
+            draft.set(&format!("policies.t{topic}.keep"), "1h");
         }
     }
     for node in 1..=nodes {
         let verb = if dice.chance(700) { "power-off" } else { "kill" };
         let (pause, operation) = (dice.between(100, 8_000), dice.between(1, 40));
-        faults.push(format!("{COLD}ms {verb} n{node} for {pause}ms with operation={operation}"));
+        draft.fault(COLD, format!("{verb} n{node} for {pause}ms with operation={operation}"));
     }
-
-    format!(
-        "seed = {seed}\nlength = '50s'\nsettle = '10m'\naudit = true\nnodes = {nodes}\nfaults = {faults:#?}\n\
-         settings = {{ segment_size = '256KiB', cache_size = '256KiB' }}\n{queues}"
-    )
+    draft
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::{faults::Size, mesh, paths};
+    use crate::{faults::Size, paths, recipe::Recipe};
 
     #[test]
     #[ignore = "long: tests/run all runs it"]
@@ -50,7 +51,7 @@ mod tests {
         let mut reached = paths::Paths::new();
         for seed in 1..=10 {
             let (report, paths) =
-                paths::simulate(&mesh::plan(seed, Size::Storage).unwrap(), seed, false).unwrap();
+                paths::simulate(&Recipe::of(Size::Storage).plan(seed).unwrap(), seed, false).unwrap();
             assert!(report.published > 0 && report.findings.is_empty(), "{}", report.to_text());
             reached.extend(paths);
         }

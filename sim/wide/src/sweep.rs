@@ -10,9 +10,10 @@ use bruit_chaos::Tally;
 use bruit_sweep::Seeds;
 
 use crate::{
-    mesh::{self, Size, Slow},
+    faults::Size,
     pairs::Pairs,
     paths::{self, Paths},
+    recipe::Recipe,
 };
 
 /// A smaller sweep may miss a path or a check by chance.
@@ -50,7 +51,8 @@ struct Totals {
 }
 
 /// Return whether every run has passed, every path was reached, and every check has judged something.
-pub(crate) fn run(seeds: &Seeds, count: u64, size: Size, slow: Slow) -> Result<bool> {
+pub(crate) fn run(seeds: &Seeds, count: u64, recipe: &Recipe) -> Result<bool> {
+    let Recipe { size, slow, .. } = *recipe;
     let mut totals = Totals {
         is_short: size != Size::Full,
         is_narrow: matches!(
@@ -64,7 +66,7 @@ pub(crate) fn run(seeds: &Seeds, count: u64, size: Size, slow: Slow) -> Result<b
         },
         ..Totals::default()
     };
-    let simulate = |seed| simulate(seed, size, slow);
+    let simulate = |seed| simulate(seed, recipe);
     seeds.each(count, simulate, |run| {
         for (_, finding) in &run.findings {
             writeln!(io::stdout(), "seed {}: {}", run.seed, finding.replace('\n', " "))?;
@@ -93,10 +95,8 @@ fn expected_checks(size: Size) -> Vec<&'static str> {
     }
 }
 
-fn simulate(seed: u64, size: Size, slow: Slow) -> Run {
-    match mesh::plan_on(seed, size, slow)
-        .and_then(|plan| Ok((paths::simulate(&plan, seed, false)?, Pairs::of(&plan))))
-    {
+fn simulate(seed: u64, recipe: &Recipe) -> Run {
+    match recipe.plan(seed).and_then(|plan| Ok((paths::simulate(&plan, seed, false)?, Pairs::of(&plan)))) {
         Ok(((report, paths), pairs)) => {
             let findings = report.failed.into_iter().zip(report.findings).collect();
             Run { seed, findings, paths, pairs, acknowledged: report.published, checks: report.checks }

@@ -6,7 +6,10 @@
 use bruit_machine::dice::Dice;
 
 use super::{DISORDERLY, Draw, Schedule, Size, Targets};
-use crate::stand_in::{ABSENCES, destroy};
+use crate::{
+    draft::Fault,
+    stand_in::{ABSENCES, destroy},
+};
 
 /// By then there are dead letters and history.
 const FIRST_MS: u64 = 8000;
@@ -15,7 +18,7 @@ const LATEST_MS: u64 = 20_000;
 
 const ORDERLY: [Draw; 3] = [|it| it.stop("restart"), |it| it.stop_consumers(), |it| it.bring_back()];
 
-pub(super) fn draw(targets: &Targets, length: u64, mut dice: Dice) -> Vec<String> {
+pub(super) fn draw(targets: &Targets, length: u64, mut dice: Dice) -> Vec<Fault> {
     let mut kinds: Vec<Draw> = vec![|it| it.bring_back()];
     kinds.extend(ORDERLY.into_iter().filter(|_| dice.chance(400)));
     kinds.extend(DISORDERLY.into_iter().filter(|_| dice.chance(120)));
@@ -33,13 +36,13 @@ pub(super) fn draw(targets: &Targets, length: u64, mut dice: Dice) -> Vec<String
     schedule.now += schedule.dice.between(3000, 10_000);
     schedule.fill(&kinds, length);
     schedule.add_standing_faults();
-    schedule.lines
+    schedule.faults
 }
 
 impl Schedule<'_> {
     /// Have a channel deliver its history, its dead letters, or what is not due yet.
     fn bring_back(&mut self) {
-        let channel = self.one_of(&self.targets.channels);
+        let channel = self.dice.one_of(&self.targets.channels);
         let verb = ["replay", "replay", "redrive", "promote"][self.dice.index(4)];
         self.line(format!("{verb} {channel}"));
     }
@@ -48,7 +51,7 @@ impl Schedule<'_> {
         let victim = self.node();
         let others = Vec::from_iter(self.targets.servers.iter().filter(|it| **it != victim).cloned());
         if self.dice.chance(800) {
-            let (verb, replica) = (ABSENCES[self.dice.index(ABSENCES.len())], self.one_of(&others));
+            let (verb, replica) = (ABSENCES[self.dice.index(ABSENCES.len())], self.dice.one_of(&others));
             let lasts = self.dice.between(5000, 30_000);
             self.stop_node(verb, replica, lasts);
         }

@@ -1,20 +1,24 @@
+use bruit_chaos::Mode;
+
 use super::*;
+use crate::recipe::Recipe;
 
 #[test]
 fn every_seed_draws_a_valid_plan_in_which_no_message_stands_for_several() {
     for (seed, size) in (0..300).zip([Size::Full, Size::Short].into_iter().cycle()) {
-        assert_eq!(plan(seed, size).unwrap().disk_scale(), 1, "seed {seed}");
+        assert_eq!(Recipe::of(size).plan(seed).unwrap().disk_scale(), 1, "seed {seed}");
         let real = Mode::Real { nodes: 3, has_program: false };
-        Plan::parse(&draw(seed, size, Hosts::Real, None), "plan".as_ref(), real).unwrap();
+        Recipe { hosts: Hosts::Real, ..Recipe::of(size) }.base(seed).plan(real).unwrap();
     }
 }
 
 #[test]
-fn a_plan_with_an_older_release_is_valid_and_takes_no_disk() {
+fn a_plan_with_another_binary_is_valid_and_takes_no_disk() {
     let binary = std::env::current_exe().unwrap();
     for seed in 0..100 {
-        let text = draw(seed, Size::Full, Hosts::Real, Some(&binary));
-        Plan::parse(&text, "plan".as_ref(), Mode::Real { nodes: 3, has_program: false }).unwrap();
+        let draft = draw(seed, Size::Full, Hosts::Real, Some(&binary));
+        let text = draft.to_string();
+        draft.plan(Mode::Real { nodes: 3, has_program: false }).unwrap();
         assert!(text.contains("hosts.n1.binary") && !text.contains("when safe"), "{text}");
         assert!(!text.contains(".home"), "{text}");
     }
@@ -22,7 +26,7 @@ fn a_plan_with_an_older_release_is_valid_and_takes_no_disk() {
 
 #[test]
 fn forty_short_plans_have_every_kind_of_request_and_client() {
-    let all = String::from_iter((1..=40).map(|seed| draw(seed, Size::Short, Hosts::Simulated, None)));
+    let all = String::from_iter((1..=40).map(|seed| Recipe::of(Size::Short).base(seed).to_string()));
     let words = "\"n8\",losing,\"0ms clock,then publish,then redrive,then create,over nsq,over sqs,after 1h,.fifo,dedupe,.home,.repeats,.via,.fair,.priority,.concurrency,'.rate = \"2/s,readers,down = \"50";
     words.split(',').for_each(|word| assert!(all.contains(word), "{word}"));
 }
@@ -31,8 +35,7 @@ fn forty_short_plans_have_every_kind_of_request_and_client() {
 fn features_meet_on_one_topic() {
     let features =
         ["orders-later'.defer", "max-attempts", "orders'.keep", "'.order", "hold_copies", "\"accept\""];
-    let has_all = |seed| {
-        features.iter().all(|feature| draw(seed, Size::Full, Hosts::Simulated, None).contains(feature))
-    };
+    let has_all =
+        |seed| features.iter().all(|feature| Recipe::of(Size::Full).base(seed).to_string().contains(feature));
     assert!((0..300).any(has_all));
 }
