@@ -108,7 +108,7 @@ fn config(plan: &Plan, at: usize, name: &str) -> Config {
     config.journal.min_free_bytes = 128 * 1024;
     config.journal.rules = vec![DurabilityRule { pattern: "os-*".to_owned(), durability: Durability::Os }];
     config.mesh.gossip_address.take_if(|_| plan.nodes.members == 1);
-    // One node takes messages over QUIC, as older releases do, so that faults hit both transports.
+    // One node takes messages over QUIC, so that faults hit both transports.
     config.mesh.tcp = at != 2;
     config.mesh.profile = Profile::Lan;
     let half = plan.nodes.half();

@@ -34,8 +34,8 @@ pub(crate) async fn post_all(
     let mut conn = FaultProxy::connect_http(board, node, &producer.name)?;
     let patience = publish_timeout(&board.plan, &producer.topic);
     for (body, &number) in bodies.iter().zip(numbers) {
-        // Another producer may publish the same line of a file without the header, and an earlier release drops it.
-        if producer.bodies.is_empty() && board.plan.binaries().next().is_none() {
+        // Another producer may publish the same line of a file without the header.
+        if producer.bodies.is_empty() {
             board.ledger.lock().with_header.insert(fingerprint(body));
         }
         let due_s = (board.env.wall_ms() + producer.defer.as_millis() as u64).div_ceil(1000);

@@ -60,15 +60,8 @@ struct Channel {
 
 #[derive(Deserialize)]
 struct Missing {
-    /// Whether it is down or has left. Releases before 0.4.0 say that only in `why`.
-    away: Option<bool>,
-    why: String,
-}
-
-impl Missing {
-    fn is_away(&self) -> bool {
-        self.away.unwrap_or_else(|| ["down for", "away for"].iter().any(|it| self.why.starts_with(it)))
-    }
+    /// Whether it is down or has left.
+    away: bool,
 }
 
 impl Observer {
@@ -100,7 +93,7 @@ impl Observer {
             follow_ups.excuse(&mut backlogs);
             let is_done = queues.missing.is_empty() && backlogs.values().all(|it| !it.is_behind);
             // Nodes whose disks are gone stay on the list as down or away. Any other that is missing may have messages.
-            let is_partial = !queues.missing.iter().all(Missing::is_away)
+            let is_partial = !queues.missing.iter().all(|it| it.away)
                 || !self.is_whole(&self.ask(Method::GET, node, "/nodes").await?);
             self.board.ledger.lock().is_partial = is_partial;
             self.board.ledger.lock().backlogs = Some(backlogs.clone());

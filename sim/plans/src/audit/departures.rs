@@ -83,6 +83,7 @@ fn hinders(fault: &Fault) -> bool {
 fn is_harmless(schedule: &Schedule<'_>, fault: &Fault) -> bool {
     let Schedule { plan, ledger, .. } = schedule;
     let is_copied = |topic: &String| !topic.contains("#ephemeral") && schedule.wanted_copies(topic) > 1;
+    // Another binary may lack the capability `LeftBehind`.
     if !plan.topics.iter().all(is_copied) || plan.binaries().next().is_some() {
         return false;
     }
@@ -108,8 +109,7 @@ fn forgetting_ms(schedule: &Schedule<'_>) -> Option<u64> {
     let has_former_hosts =
         ledger.outages.iter().any(|it| matches!(it.kind, Kind::Destroy | Kind::Replace | Kind::Drain));
     let forget_after = plan.longest_forget_after();
-    // Older releases ignore the setting.
-    let is_judged = has_former_hosts && forget_after <= FORGET_AFTER_MAX && plan.binaries().next().is_none();
+    let is_judged = has_former_hosts && forget_after <= FORGET_AFTER_MAX;
     is_judged.then(|| forget_after.as_millis() as u64 + FORGET_MS)
 }
 

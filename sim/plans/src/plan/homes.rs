@@ -36,6 +36,7 @@ impl Plan {
         let is_changed = |it: &Policy| {
             it.matches_topic(topic) && ["copies", "dedupe", "home", "order"].contains(&plain_key(&it.key))
         };
+        // Another binary may lack the capability `ImpliedHomes`.
         self.binaries().next().is_none()
             && !self.changes().any(is_changed)
             && !self.homes_by_node(topic, &lasting).contains(&false)
@@ -44,6 +45,7 @@ impl Plan {
     /// Whether only one side of a partition may have a topic's home.
     pub(crate) fn votes_on_homes(&self) -> bool {
         let accepts = |node| self.config_of(node).copies.when_alone == WhenAlone::Accept;
+        // Another binary may lack the capability `ImpliedHomes`.
         self.binaries().next().is_none() && !(0..self.nodes.len()).any(accepts)
     }
 

@@ -76,7 +76,7 @@ pub struct Plan {
     pub is_audited: bool,
     /// Whether that audit also reads the disks and asks `bruit doctor`, every few seconds.
     pub is_inspected: bool,
-    /// Whether that audit has the check `recovery`. It is off unless asked for, since it fails plans that passed with 0.6.0.
+    /// Whether that audit has the check `recovery`. It is off unless the plan asks for it.
     pub judges_recovery: bool,
     /// The topics that exist from the start.
     pub(crate) topics: Vec<String>,
@@ -327,7 +327,6 @@ impl Plan {
         let longest = producer.bodies.iter().map(String::len).max().unwrap_or(producer.size);
         let needed = longest + producer.name.len() + KEY_BYTES;
         self.tests_program()
-            && self.binaries().next().is_none()
             && !producer.keys.iter().any(MessageKey::is_idempotency_key)
             && (0..self.nodes.len()).all(|node| needed <= self.config_of(node).limits.max_msg_size)
     }
