@@ -57,23 +57,21 @@ mod staying;
 mod tap;
 mod viewer;
 
-pub use bruit_plans::report::{ChannelReport, Report};
 use bruit_plans::{
     attempts, audit, bit_rate, buffered, conduct, cpu_share, evidence, holding, id, judge, ledger, line,
     lost_ack, operations, outside, plan, report, story, traffic, trap, uses,
 };
-// The mark also covers the members that are public only for this crate. Releases have offered `DiskState` as `Standing`.
 pub use bruit_plans::{
-    audit::{Copy, DiskState, DiskState as Standing, Disks},
+    audit::{Copy, DiskState, Disks},
     excuse::{Excuse, Tally},
     fault::{self, Fault},
     json,
     ledger::fingerprint,
     loss,
-    plan::{KEYS, Mode, Plan},
+    plan::{Mode, Plan},
     recording::{Numbered, Recording},
     render::annotations,
-    report::Summary,
+    report::{ChannelReport, Report, Summary},
 };
 
 pub use self::{

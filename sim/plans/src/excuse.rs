@@ -11,7 +11,6 @@ use serde::Serialize;
 
 /// Why something that looks wrong is not held against the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[non_exhaustive]
 pub enum Excuse {
     // Of the count of losses.
     /// The message may have been in its channel when that was emptied or deleted.

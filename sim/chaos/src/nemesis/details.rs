@@ -65,7 +65,7 @@ impl Nemesis {
     pub(super) async fn flip_bits(&self, Strike { fault, .. }: &Strike<'_>) -> Result<()> {
         for node in self.present(fault) {
             let flip = async { self.disks[node].drive.arm(&fault.detail, Duration::ZERO) };
-            self.outage(vec![self.nodes[node].lock().await], Kind::Kill, flip).await?;
+            self.outage(vec![self.nodes[node].lock().await], Kind::Kill, flip, &[]).await?;
         }
         Ok(())
     }

@@ -81,7 +81,7 @@ impl Nemesis {
             let mut outcome = Ok(());
             let damage = async { outcome = self.damage_node(strike, node, &mut dice) };
             if strike.fault.aim.crashes {
-                self.outage(vec![self.nodes[node].lock().await], Kind::Kill, damage).await?;
+                self.outage(vec![self.nodes[node].lock().await], Kind::Kill, damage, &[]).await?;
             } else {
                 damage.await;
             }

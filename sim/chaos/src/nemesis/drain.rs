@@ -60,7 +60,7 @@ impl Nemesis {
             node.settle_at(address);
         }
         let over = async { stage.within_plan(sleep(fault.lasts)).await };
-        self.outage(vec![node], Kind::Drain, over).await
+        self.outage(vec![node], Kind::Drain, over, &[]).await
     }
 
     /// Return the node once it has left the mesh. Until it has handed over everything, other faults may stop it.

@@ -37,21 +37,16 @@ impl Nemesis {
     pub(super) async fn restart_in_turn(&self, strike: &Strike<'_>, first: Held<'_>) -> Result<()> {
         let done = Vec::from_iter(first.iter().map(|node| node.position));
         let others = self.present(&strike.fault).into_iter().filter(|node| !done.contains(node));
-        self.outage(first, Kind::Restart, self.endure(strike)).await?;
+        self.outage(first, Kind::Restart, self.endure(strike), &[]).await?;
         for node in others {
             let _ = timeout(ROLLING_PAUSE, strike.stage.cut_short.told()).await;
-            self.outage(vec![self.nodes[node].lock().await], Kind::Restart, self.endure(strike)).await?;
+            self.outage(vec![self.nodes[node].lock().await], Kind::Restart, self.endure(strike), &[]).await?;
         }
         Ok(())
     }
 
-    /// Keep nodes down until `over`.
-    pub(super) async fn outage(&self, nodes: Held<'_>, kind: Kind, over: impl Future) -> Result<()> {
-        self.outage_with(nodes, kind, over, &[]).await
-    }
-
-    /// The same, but their next starts end in `crashes`, each at that disk operation.
-    pub(super) async fn outage_with(
+    /// Keep nodes down until `over`. Their next starts end in `crashes`, each at that disk operation.
+    pub(super) async fn outage(
         &self,
         mut nodes: Held<'_>,
         kind: Kind,
@@ -185,7 +180,7 @@ impl Nemesis {
             let Some(error) = self.board.now.lock().exited.get(&position).cloned() else { continue };
             self.mention(stage, format_args!("{} exits: {error}", self.name_of(position)));
             let mended = self.board.until(|now| now.on_node(position, Kind::FailDisk).is_none());
-            self.outage(vec![node], Kind::FailDisk, mended).await?;
+            self.outage(vec![node], Kind::FailDisk, mended, &[]).await?;
         }
     }
 }

@@ -231,7 +231,7 @@ impl Nemesis {
             (kind, Target::Nodes(_)) if kind.stops() => {
                 let crashes =
                     if let Detail::Recoveries(operations) = &fault.detail { &operations[..] } else { &[] };
-                self.outage_with(held, kind, self.endure(strike), crashes).await?;
+                self.outage(held, kind, self.endure(strike), crashes).await?;
             }
             _ => self.endure(strike).await,
         }
