@@ -50,10 +50,11 @@ pub fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &str) -> 
         nodes: plan.nodes.iter().map(|(name, _)| name.clone()).collect(),
         bundle,
         faults: ledger.faults.values().map(|(fault, _)| line(plan, fault)).collect(),
+        struck: ledger.faults.values().map(|(fault, _)| fault.kind).collect(),
         published: ledger.acknowledged.values().flatten().map(|it| it.bodies.len() as u64 * bundle).sum(),
         refused: ledger.refused,
         slowest_publish_ms: ledger.slowest_publish,
-        events: ledger.events.iter().map(|event| unscaled(plan, event)).collect(),
+        events: unscaled_events(plan, ledger),
         repeated_messages: ledger.repeats.clone(),
         ..Report::default()
     };
@@ -90,14 +91,15 @@ fn line(plan: &Plan, fault: &Fault) -> String {
 }
 
 /// A node whose disk is scaled down quotes sizes that the plan does not have.
-fn unscaled(plan: &Plan, event: &Event) -> Event {
-    const FULL: &str = " refuses publishes: disk full";
-    let name = event.text.split_once(FULL).map(|(name, _)| name).filter(|_| plan.disk_scale() > 1);
-    let Some(node) = plan.nodes.iter().position(|(it, _)| Some(it.as_str()) == name) else {
-        return event.clone();
-    };
-    let min_free = plan.config_of(node).journal.min_free_bytes >> 20;
-    Event { text: format!("{}{FULL}, since {min_free} MiB are to stay free", plan.nodes[node].0), ..*event }
+fn unscaled_events(plan: &Plan, ledger: &Ledger) -> Vec<Event> {
+    let mut events = ledger.events.clone();
+    for (event, name) in ledger.full_disks.iter().filter(|_| plan.disk_scale() > 1) {
+        let Some(node) = plan.nodes.iter().position(|(it, _)| it == name) else { continue };
+        let min_free = plan.config_of(node).journal.min_free_bytes >> 20;
+        events[*event].text =
+            format!("{name} refuses publishes: disk full, since {min_free} MiB are to stay free");
+    }
+    events
 }
 
 fn verdict(plan: &Plan, report: &Report, ledger: &Ledger) -> String {

@@ -89,6 +89,8 @@ pub struct Ledger {
     /// How many messages each of the plan's producers has taken up, by its name.
     pub produced: BTreeMap<String, usize>,
     pub(crate) events: Vec<Event>,
+    /// The nodes that have begun to refuse publishes for a full disk, by the position of that event.
+    pub(crate) full_disks: BTreeMap<usize, String>,
     /// Times, and how many unfinished messages were on one disk only.
     pub on_one_disk: Vec<(u64, u64)>,
     /// What the nodes said of each `topic/channel` at the end.
@@ -364,6 +366,10 @@ impl Ledger {
         }
         if self.refusing.insert(node.to_owned()) {
             let why = error.split_once(" failed ").map_or(error, |(_, why)| why);
+            // NSQ's frames and SQS's errors have no field that says so.
+            if why.starts_with("disk full") {
+                self.full_disks.insert(self.events.len(), node.to_owned());
+            }
             self.note(now, format!("{node} refuses publishes: {why}"));
         }
     }

@@ -203,7 +203,7 @@ fn balance<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str, terms: &Terms<'_>) 
 /// A channel whose consumers get every dead letter that `dead-to` moves out of this one. Only an audit's bodies tell them apart.
 fn witness<'a>(plan: &'a Plan, ledger: &Ledger, queue: &str) -> Option<&'a String> {
     let target = plan.policy(queue, "dead-to").filter(|_| plan.is_audited)?;
-    let drops = plan.policy(queue, "max-attempts").is_some_and(|value| value.ends_with("drop"));
+    let drops = plan.drops_at_last_attempt(queue);
     let sees_all = |channel: &&String| {
         plan.begins_with(channel)
             && plan.keeps_consuming(channel)
@@ -257,13 +257,14 @@ pub(crate) fn obstacle(plan: &Plan, ledger: &Ledger, queue: &str) -> Option<Reas
     // Such letters leave without a delivery, and only an audit recognises them in their target.
     let mut all = plan.policies_of(queue);
     all.extend(ledger.policies_of(queue).map(|it| it.policy.clone()));
-    let may_overflow =
-        |it: &Policy| it.key == "max-depth" && depth::may_reach(plan, ledger, topic_of(queue), &it.value);
+    let may_overflow = |it: &Policy| {
+        it.key == "max-depth" && depth::may_reach(plan, ledger, topic_of(queue), depth::limit_of(it))
+    };
     let buries = |it: &Policy| (it.key == "expire" || may_overflow(it)) && it.makes_dead_letters();
     if !plan.is_audited && all.iter().any(buries) && all.iter().any(|it| it.key == "dead-to") {
         return Some(Reason::Policy("dead-to".to_owned()));
     }
-    let drops_oldest = |it: &Policy| may_overflow(it) && it.value.ends_with("drop");
+    let drops_oldest = |it: &Policy| may_overflow(it) && !it.refuses_publishes() && !it.makes_dead_letters();
     // A client's policy has to be tried on every message of the topic, and those that a route brings pass no fault proxy.
     let route = format!("route:{}", topic_of(queue));
     let is_followed = |policy: &Policy| {

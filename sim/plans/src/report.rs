@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::{
     excuse::Tally,
+    fault::Kind,
     figure::Figure,
     ledger::{Event, Outage, Repeat},
     traffic::Traffic,
@@ -24,6 +25,9 @@ pub struct Report {
     pub(crate) bundle: u64,
     /// The faults that happened, as lines for a plan.
     pub faults: Vec<String>,
+    /// The kind of each.
+    #[serde(skip)]
+    pub struck: Vec<Kind>,
     /// Messages that got `OK`.
     pub published: u64,
     /// Acknowledged messages that no consumer finished and no node has, summed over the channels that could be judged.
@@ -158,6 +162,11 @@ impl Report {
     /// Whether the losses of any channel were counted.
     pub(crate) fn counts_losses(&self) -> bool {
         self.channels.values().any(|channel| channel.lost.is_some())
+    }
+
+    /// Whether a node has handed over everything, and its disk has gone.
+    pub fn has_drained(&self) -> bool {
+        self.timeline.outages.iter().any(|outage| outage.kind == Kind::Drain)
     }
 
     /// Whether `caught_up_ms` is only a lower bound, because the run ended first.

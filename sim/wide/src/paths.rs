@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::Result;
-use bruit_chaos::{Plan, Report};
+use bruit_chaos::{Plan, Report, fault::Kind};
 use bruit_simulate::command;
 use parking_lot::Mutex;
 use tracing::{Event, Level, Metadata, Subscriber, field::Field, subscriber::with_default};
@@ -42,12 +42,12 @@ const LOGGED: [(&str, &str); 19] = [
     ("a stream moves to a trunk", "moves to a trunk"),
 ];
 
-/// The faults that wait for the mesh, and may never strike; and the verb of each.
-const STRUCK: [(&str, &str); 4] = [
-    ("a disk is lost", " destroy "),
-    ("a host is stopped for good", " replace "),
-    ("a backup is restored", " restore "),
-    ("a record is damaged", " damage "),
+/// The faults that wait for the mesh, and may never strike; and the kind of each.
+const STRUCK: [(&str, Kind); 4] = [
+    ("a disk is lost", Kind::Destroy),
+    ("a host is stopped for good", Kind::Replace),
+    ("a backup is restored", Kind::Restore),
+    ("a record is damaged", Kind::Damage),
 ];
 const SEVERAL_LOSSES: &str = "three disks are lost in one run";
 const DRAINED: &str = "a drain ends";
@@ -55,7 +55,8 @@ const DRAINED: &str = "a drain ends";
 pub(crate) type Paths = BTreeSet<&'static str>;
 
 pub(crate) fn all() -> Paths {
-    LOGGED.iter().chain(&STRUCK).map(|(path, _)| *path).chain([SEVERAL_LOSSES, DRAINED]).collect()
+    let (logged, struck) = (LOGGED.map(|(path, _)| path), STRUCK.map(|(path, _)| path));
+    logged.into_iter().chain(struck).chain([SEVERAL_LOSSES, DRAINED]).collect()
 }
 
 /// Simulate a plan on this thread, and note the paths that it reaches. With `trace`, print what the nodes log.
@@ -65,10 +66,10 @@ pub(crate) fn simulate(plan: &Plan, seed: u64, trace: bool) -> Result<(Report, P
     let report = with_default(listener, || command::run(plan, seed, None))?.report;
 
     let mut reached = reached.lock().clone();
-    let count = |verb: &str| report.faults.iter().filter(|line| line.contains(verb)).count();
-    reached.extend(STRUCK.iter().filter(|(_, verb)| count(verb) > 0).map(|(path, _)| path));
-    reached.extend((count(" destroy ") >= 3).then_some(SEVERAL_LOSSES));
-    reached.extend(report.event_lines().contains("has handed over everything").then_some(DRAINED));
+    let count = |kind: Kind| report.struck.iter().filter(|it| **it == kind).count();
+    reached.extend(STRUCK.iter().filter(|(_, kind)| count(*kind) > 0).map(|(path, _)| path));
+    reached.extend((count(Kind::Destroy) >= 3).then_some(SEVERAL_LOSSES));
+    reached.extend(report.has_drained().then_some(DRAINED));
     Ok((report, reached))
 }
 

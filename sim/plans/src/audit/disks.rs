@@ -9,6 +9,7 @@ mod told;
 
 use std::collections::BTreeMap;
 
+use bruit_policy::bounds::Then;
 use bruit_wire::human::counted;
 use futures_util::future::LocalBoxFuture;
 
@@ -370,7 +371,7 @@ fn may_await_route(schedule: &Schedule<'_>, message: &Open, now: u64) -> bool {
     let is_troubled = |at| schedule.any(&before(at, NOTICE_MS), |fault| !fault.nodes().is_empty());
     let refuses = |queue: &String| {
         topic_of(queue) == message.topic
-            && schedule.plan.policy(queue, "max-depth").is_some_and(|value| value.ends_with("refuse"))
+            && matches!(schedule.plan.bounds(queue).max_depth, Some((_, Then::Refuse)))
     };
     schedule.plan.sources(&message.topic).next().is_some()
         && is_troubled(message.taken)

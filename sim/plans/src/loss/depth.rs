@@ -7,17 +7,21 @@ use bruit_policy::{Policy, is_route};
 
 use crate::{attempts::Attempts, ledger::Ledger, plan::Plan};
 
-/// Whether a channel of `topic` can have been as deep as this `value` of `max-depth` says.
-pub(crate) fn may_reach(plan: &Plan, ledger: &Ledger, topic: &str, value: &str) -> bool {
+/// How many messages a policy `max-depth` allows.
+pub(crate) fn limit_of(policy: &Policy) -> u64 {
+    policy.value.split(' ').next().and_then(|limit| limit.parse().ok()).unwrap_or(0)
+}
+
+/// Whether a channel of `topic` can have had as many messages as its `limit`.
+pub(crate) fn may_reach(plan: &Plan, ledger: &Ledger, topic: &str, limit: u64) -> bool {
     // What nodes publish by themselves passes no fault proxy.
     let feeds_topic = |it: &Policy| match it.key.as_str() {
         "dead-to" => it.value == topic,
         "sqs-redrive" => true,
         key => key.strip_prefix("route:") == Some(topic),
     };
-    let limit = value.split(' ').next().and_then(|limit| limit.parse::<u64>().ok());
     let sent = ledger.attempts.get(topic).and_then(Attempts::count);
-    sent.zip(limit).is_none_or(|(sent, limit)| sent >= limit) || ledger.all_policies(plan).any(feeds_topic)
+    sent.is_none_or(|sent| sent >= limit) || ledger.all_policies(plan).any(feeds_topic)
 }
 
 /// Whether a full channel can have refused a publish to `topic`, or to any if that is not known.
@@ -26,10 +30,9 @@ pub(crate) fn may_refuse(plan: &Plan, ledger: &Ledger, topic: Option<&str>) -> b
         // The target of a route stops its source too.
         ledger.all_policies(plan).any(|it| is_route(&it.key) && it.matches_topic(topic))
             || plan.sources(topic).next().is_some()
-            || (limit.matches_topic(topic) && may_reach(plan, ledger, topic, &limit.value))
+            || (limit.matches_topic(topic) && may_reach(plan, ledger, topic, limit_of(limit)))
     };
-    let mut limits =
-        ledger.all_policies(plan).filter(|it| it.key.ends_with("max-depth") && it.value.ends_with("refuse"));
+    let mut limits = ledger.all_policies(plan).filter(|it| it.refuses_publishes());
     // Real nodes may have a backlog and policies from before the run.
     !plan.is_simulated()
         || limits.any(|limit| match topic {

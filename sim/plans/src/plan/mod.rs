@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_access::http_client::escaped;
 use bruit_config::{Config, Options};
-use bruit_policy::{Policies, Policy};
+use bruit_policy::{Policies, Policy, bounds::Bounds};
 use bruit_wire::show_duration;
 
 pub use self::{bodies::Oversized, keys::MessageKey, nodes::Binary, push::Down};
@@ -344,6 +344,22 @@ impl Plan {
         // Most plans have no such policy, and matching them all takes time.
         self.policies.iter().find(|it| it.key == key)?;
         self.policies_of(queue).into_iter().find(|it| it.key == key).map(|it| it.value)
+    }
+
+    /// The `expire` and `max-depth` of a `topic/channel`, without declared defaults.
+    pub(crate) fn bounds(&self, queue: &str) -> Bounds {
+        let (topic, channel) = queue.split_once('/').unwrap_or_default();
+        self.policies_named(&["expire", "max-depth"]).bounds(topic, channel)
+    }
+
+    /// Whether the `max-attempts` of a `topic/channel` drops what has failed too often.
+    pub(crate) fn drops_at_last_attempt(&self, queue: &str) -> bool {
+        let (topic, channel) = queue.split_once('/').unwrap_or_default();
+        self.policies_named(&["max-attempts"]).max_attempts(topic, channel).drop
+    }
+
+    fn policies_named(&self, keys: &[&str]) -> Policies {
+        Policies::new(self.policies.iter().filter(|it| keys.contains(&it.key.as_str())).cloned())
     }
 
     /// The most copies that any policy asks for.

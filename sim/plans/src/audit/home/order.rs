@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use bruit_policy::{Policies, span};
+use bruit_policy::{Policies, bounds::Then};
 
 use super::{lapse, may_be_on_absent_disk};
 use crate::{
@@ -249,12 +249,13 @@ impl Overtaking<'_> {
 
     /// Whether `expire` or `max-depth` may have taken the earlier message after its lease was lost, so that only its FIN is late.
     fn may_be_out_of_bounds(&self) -> bool {
-        let policy = |key| self.schedule.plan.policy(self.queue, key);
-        let age = policy("expire").and_then(|value| span(value.split(' ').next()?));
         let Schedule { plan, ledger, .. } = self.schedule;
-        let may_reach = |value: &str| depth::may_reach(plan, ledger, topic_of(self.queue), value);
-        let is_bounded = age.is_some_and(|age| self.earlier.first_sent + age <= self.at)
-            || policy("max-depth").is_some_and(|value| !value.ends_with("refuse") && may_reach(&value));
+        let bounds = plan.bounds(self.queue);
+        let may_overflow = |(limit, then)| {
+            then != Then::Refuse && depth::may_reach(plan, ledger, topic_of(self.queue), limit)
+        };
+        let is_bounded = bounds.expire.is_some_and(|(age, _)| self.earlier.first_sent + age <= self.at)
+            || bounds.max_depth.is_some_and(may_overflow);
         let mut steps = self.earlier.messages.iter().flat_map(|it| &it.steps);
         is_bounded && !steps.any(|step| step.attempt.is_some() && step.at >= self.at)
     }
