@@ -25,7 +25,7 @@ mod lie {
     pub(super) const SHOUTS: u8 = 4;
     pub(super) const PANICS: u8 = 5;
     pub(super) const LEAVES_CHANNELS_OUT: u8 = 6;
-    pub(super) const SAYS_NEW_THINGS_TO_OLD_NODES: u8 = 7;
+    pub(super) const RUNS_PARTS_TOGETHER: u8 = 7;
     pub(super) const MISSES_NOTES: u8 = 8;
 }
 
@@ -37,7 +37,7 @@ struct Liar<const LIE: u8> {
 }
 
 impl<const LIE: u8> Liar<LIE> {
-    /// Return how many of these bytes are read. Some nodes that miss notes read only what the first release would,
+    /// Return how many of these bytes are read. Some nodes that miss notes read only the first part,
     /// as `first` says.
     fn heard(&self, bytes: &[u8], first: fn(&[u8]) -> Option<usize>) -> usize {
         let misses = LIE == lie::MISSES_NOTES && self.id.bits().is_multiple_of(3);
@@ -76,8 +76,8 @@ impl<const LIE: u8> Software for Liar<LIE> {
             Output::Send { to, .. } if LIE == lie::SHOUTS => {
                 Some(Output::Send { to, datagram: Bytes::from(vec![0; DATAGRAM_MAX + 1]) })
             }
-            Output::Send { to, datagram } if LIE == lie::SAYS_NEW_THINGS_TO_OLD_NODES => {
-                // Leave out the length at which the first release stops reading.
+            Output::Send { to, datagram } if LIE == lie::RUNS_PARTS_TOGETHER => {
+                // Leave out the length that ends the first part.
                 let read = first::datagram(&datagram).unwrap_or(datagram.len());
                 let later = datagram.get(read + 2..).unwrap_or_default();
                 Some(Output::Send { to, datagram: [&datagram[..read], later].concat().into() })
@@ -189,8 +189,8 @@ fn who_sends_more_than_fits_is_found_out() {
 }
 
 #[test]
-fn who_says_new_things_to_old_nodes_is_found_out() {
-    assert_found::<{ lie::SAYS_NEW_THINGS_TO_OLD_NODES }>("upgrade", &["DEAF"]);
+fn who_runs_the_parts_of_a_datagram_together_is_found_out() {
+    assert_found::<{ lie::RUNS_PARTS_TOGETHER }>("upgrade", &["DEAF"]);
 }
 
 #[test]
