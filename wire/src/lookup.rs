@@ -10,20 +10,12 @@ use crate::TopicName;
 /// The answer to bruit's own `/mesh/entrances`: where a client can go if its node fails.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Entrances {
-    /// The node that has answered.
-    pub node: Entrance,
-    /// A few others, those in the client's zone first.
-    pub others: Vec<Entrance>,
-}
-
-/// The same answer with the ids of the nodes. Versions up to 0.3.0 name none.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct NamedEntrances {
+    /// The node that has answered.
     pub node: NamedEntrance,
     /// The id of `node`, for `mesh_of` in IDENTIFY.
     pub node_id: Option<String>,
+    /// A few others, those in the client's zone first.
     pub others: Vec<NamedEntrance>,
     pub reached: Reached,
 }
@@ -31,7 +23,6 @@ pub struct NamedEntrances {
 /// How a client has reached a node. That tells it whether any other node would do as well.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Reached {
     /// From the node's own host.
     Locally,

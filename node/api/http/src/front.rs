@@ -110,7 +110,7 @@ pub fn caller(request: &Parts, via: &'static str, grant: Option<&Grant>) -> Call
 }
 
 /// The owner of the [`Grant`] among a request's extensions, or else the name in its query.
-pub fn authors_name(request: &Parts) -> String {
+fn authors_name(request: &Parts) -> String {
     if let Some(grant) = request.extensions.get::<Arc<Grant>>().filter(|grant| !grant.identity.is_empty()) {
         return grant.identity.clone();
     }

@@ -85,17 +85,11 @@ impl Guard {
 
     /// Check whether `request` may be answered, and return what its token allows, if it needs or shows one.
     ///
-    /// # Errors
-    /// The answer to send instead.
-    pub async fn admit(&self, request: &Parts, right: Right) -> Result<Option<Arc<Grant>>, ApiError> {
-        self.admit_or_team(request, right, None).await
-    }
-
-    /// The same for a request that a token without that right may make about its `own` names.
+    /// A token without that right may make a request about its `own` names.
     ///
     /// # Errors
     /// The answer to send instead.
-    pub async fn admit_or_team(
+    pub async fn admit(
         &self,
         request: &Parts,
         right: Right,

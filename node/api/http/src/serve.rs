@@ -101,7 +101,7 @@ impl Peer {
 /// `max` are [only for probes](super::overflow).
 ///
 /// Requests run on `background`, to which the listener must belong. The result resolves at the end.
-pub fn serve_with(
+pub fn serve(
     listener: Box<dyn Listener>,
     prelude: Prelude,
     service: Service,
@@ -121,7 +121,7 @@ pub fn serve_with(
 }
 
 impl Server {
-    /// See [`serve_with`].
+    /// See [`serve`].
     pub fn serve(
         self,
         mut listener: Box<dyn Listener>,
@@ -357,7 +357,7 @@ mod tests {
                     body.map(|body| reply::text(body.len().to_string())).into_response()
                 })
             });
-            let ended = serve_with(
+            let ended = serve(
                 Box::new(FakeListener(conns)),
                 Prelude::None,
                 service,

@@ -27,18 +27,6 @@ const AUTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a further one waits for its turn.
 const TURN_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Like [`serve_routed`], with a router of its own, which makes up for no route that comes late.
-pub async fn serve(
-    listener: Box<dyn Listener>,
-    parts: Parts,
-    facts: Arc<ServerFacts>,
-    env: Env,
-    exit: Exiting,
-) {
-    let router = PublishRouter::new(&env, &parts.broker, &parts.mesh, &parts.homes, facts.limits.max_routed);
-    serve_routed(listener, parts, router, facts, env, exit).await;
-}
-
 /// Accept connections until the node exits. Those beyond the limit are closed, unless their token has less than its share.
 #[bruit_env::compiled_once]
 pub async fn serve_routed(

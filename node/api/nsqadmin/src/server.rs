@@ -14,7 +14,7 @@ use bruit_http::{
     gate,
     origin::{self, Origins},
     reply,
-    serve::{Prelude, Service, serve_with},
+    serve::{self, Prelude, Service},
 };
 use bruit_wire::trust::Trusted;
 use bytes::Bytes;
@@ -83,7 +83,7 @@ pub async fn serve(
         Box::pin(async move { server.answer(request).await })
     });
     let ended =
-        serve_with(listener, Prelude::None, service, Arc::clone(&env.background), exit, CONNECTIONS_MAX);
+        serve::serve(listener, Prelude::None, service, Arc::clone(&env.background), exit, CONNECTIONS_MAX);
     ended.await.map_err(std::io::Error::other)
 }
 

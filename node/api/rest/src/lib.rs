@@ -4,7 +4,6 @@
 
 pub mod http;
 
-// Releases have offered these here.
 pub use bruit_http::listen;
 pub use bruit_monitor::{events, figures, health, statsd, watch};
 pub use bruit_queues::messages::selection;

@@ -25,7 +25,7 @@ use bruit_env::{
     exit::{self, Exit, Exiting},
 };
 pub use bruit_http::listen::{Address, ListenError, listen};
-use bruit_http::serve::{Prelude, serve_with};
+use bruit_http::serve::{Prelude, serve};
 use bruit_push::{Declarations, Pushes, Setup};
 use bruit_wire::trust::Trusted;
 use tokio::{
@@ -78,17 +78,8 @@ pub struct Sidecar {
 
 impl Sidecar {
     /// Serve NSQ's protocol on `tcp` and HTTP on `http`, and begin to push. This waits for no node.
-    pub fn start(
-        settings: &Settings,
-        env: &Env,
-        nodes: &Nodes,
-        tcp: Box<dyn Listener>,
-        http: Box<dyn Listener>,
-    ) -> Self {
-        Self::start_with(settings, env, nodes, tcp, http, None, Vec::new())
-    }
-
-    /// The same, with publishes going into a `buffer`, which [`stop`](Self::stop) closes, and with policies for its pushes.
+    ///
+    /// Publishes go into the `buffer`, if there is one, which [`stop`](Self::stop) closes. `declarations` are policies for its pushes.
     pub fn start_with(
         settings: &Settings,
         env: &Env,
@@ -134,8 +125,7 @@ impl Sidecar {
         let front = Arc::new(front);
         let serving = Arc::clone(&front);
         let service = Arc::new(move |request| Arc::clone(&serving).answer(request));
-        let served =
-            serve_with(http, Prelude::None, service, env.requests(), exiting.clone(), CONNECTIONS_MAX);
+        let served = serve(http, Prelude::None, service, env.requests(), exiting.clone(), CONNECTIONS_MAX);
         env.spawn_until(
             &exiting,
             nsq::serve(
@@ -157,14 +147,7 @@ impl Sidecar {
     pub fn serve_metrics(&self, env: &Env, listener: Box<dyn Listener>) {
         let front = Arc::clone(&self.front);
         let service = Arc::new(move |request| front.answer_monitor(&request));
-        drop(serve_with(
-            listener,
-            Prelude::None,
-            service,
-            env.requests(),
-            self.exiting.clone(),
-            MONITORS_MAX,
-        ));
+        drop(serve(listener, Prelude::None, service, env.requests(), self.exiting.clone(), MONITORS_MAX));
     }
 
     /// Show in the metrics whether these files are rejected.

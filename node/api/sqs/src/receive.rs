@@ -160,7 +160,7 @@ impl Receive {
         let leased = self
             .api
             .queues()
-            .pull_existing_for(&self.holder, &self.name.queue, Pull { lease, ..self.pull })
+            .pull_existing(&self.holder, &self.name.queue, Pull { lease, ..self.pull })
             .await?;
         callers.note_leases(&self.caller, &self.name.queue, &leased, lease);
         if self.pull.lease == 0 {

@@ -153,12 +153,7 @@ impl Queues {
     /// # Errors
     /// The name is unknown, or this node cannot store the change.
     #[bruit_env::compiled_once]
-    pub async fn change(&self, name: &Name, action: Action, asker: &Asker) -> Result<Report, Error> {
-        Ok(self.run_change(name, action, asker).await?.report)
-    }
-
-    /// Make a [change](Self::change), and also say whether messages may stay.
-    pub async fn run_change(&self, name: &Name, action: Action, asker: &Asker) -> Result<Changed, Error> {
+    pub async fn change(&self, name: &Name, action: Action, asker: &Asker) -> Result<Changed, Error> {
         let changed = apply_everywhere(self, name, action, asker).await?;
         if let Some(author) = &asker.author {
             let report = &changed.report;
@@ -203,7 +198,7 @@ impl Queues {
         let mut missing = Vec::new();
         for channel in channels {
             let name = Name::channel(topic.clone(), channel.clone());
-            missing.extend(self.change(&name, Action::Delete, &asker).await?.missing);
+            missing.extend(self.change(&name, Action::Delete, &asker).await?.report.missing);
         }
         Ok(missing)
     }

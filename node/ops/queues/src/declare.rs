@@ -14,8 +14,9 @@ use crate::{
     queues::Queues,
 };
 
+/// The answer to a declaration.
 #[derive(Debug, Default, Serialize)]
-pub struct Declared {
+pub struct Declaration {
     /// Whether the queue or any default is new.
     pub changed: bool,
     /// The operators' policies that apply in place of declared ones.
@@ -23,13 +24,6 @@ pub struct Declared {
     /// The live nodes that do not follow yet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<Missing>,
-}
-
-/// All that the answer to a declaration says.
-#[derive(Debug, Default, Serialize)]
-pub struct Declaration {
-    #[serde(flatten)]
-    pub declared: Declared,
     /// The defaults that apply although it has not named them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub inherited: BTreeMap<String, String>,
@@ -46,21 +40,11 @@ type Defaults<'a> = BTreeMap<&'a str, Option<&'a str>>;
 
 impl Queues {
     /// Create a topic, or a topic and a channel, and store default policies for it. An empty value removes one, and those that are
-    /// not named stay. Only what differs is changed and audited.
+    /// not named stay. Only what differs is changed and audited. A default goes back to a stricter earlier value only if
+    /// that `is_forced`.
     ///
     /// # Errors
     /// A policy is refused, and nothing was done. Or there is no room for a name.
-    #[bruit_env::compiled_once]
-    pub async fn declare(
-        &self,
-        name: &Name,
-        typed: &[(&str, String)],
-        author: &Author,
-    ) -> Result<Declared, Error> {
-        Ok(self.run_declaration(name, typed, false, author).await?.declared)
-    }
-
-    /// [Declare](Self::declare) a queue. A default goes back to a stricter earlier value only if that `is_forced`.
     #[bruit_env::compiled_once]
     pub async fn run_declaration(
         &self,
@@ -93,9 +77,13 @@ impl Queues {
         }
 
         let Applied { has_changed: changed, missing, withheld, tightened, .. } = applied;
-        let declared = Declared { changed, overridden: self.overriding(name, &settings), missing };
-        let mut answer =
-            Declaration { declared, inherited: self.defaults_in_force(name), ..Declaration::default() };
+        let mut answer = Declaration {
+            changed,
+            overridden: self.overriding(name, &settings),
+            missing,
+            inherited: self.defaults_in_force(name),
+            ..Declaration::default()
+        };
         answer.inherited.retain(|key, _| !wanted.contains_key(key.as_str()));
         if wanted.is_empty() {
             // Cron workers ask in this way, and stop at any `dedupe` but their own. An old instance that has added its key to theirs

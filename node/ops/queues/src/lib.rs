@@ -27,7 +27,6 @@ mod pull;
 mod queues;
 mod reader;
 mod recent_changes;
-mod released;
 mod router;
 mod sqs_id;
 mod sqs_name;
@@ -45,7 +44,7 @@ pub use self::{
     count::Counts,
     create::{establish_pulled, subscribing},
     dead_to::DeadTo,
-    declare::Declared,
+    declare::Declaration,
     error::Error,
     exists::Existence,
     messages::errors::LastErrors,
@@ -53,26 +52,20 @@ pub use self::{
     policies::{
         Applied,
         checks::{QUEUE_POLICIES_MAX, queue_policies_max},
-        released::PolicyChange,
+        preview::{Losses, Viewer},
+        route_effects::{bypassed_quota, refusing_behind, topics_behind},
+        sifting::Lost,
         source::Source,
     },
     publish::Publisher,
     queues::Queues,
     reader::{Among, Reader},
-    released::{MESSAGE_OVERHEAD, Published, ROUTED_GROUP_MAX, Routed, Router, Taken},
-    router::{Accepted, Message, ORIGIN, Pending, Pipeline, PublishKind, PublishRouter, stores},
+    router::{
+        Accepted, Message, ORIGIN, Pending, Pipeline, PublishCheck, PublishKind, PublishRouter, SizeLimit,
+        stores,
+    },
     sqs_id::SqsId,
     sqs_name::topic_of_sqs,
     sums::Sums,
     survey::{Absent, Survey},
-};
-
-pub use self::policies::{
-    preview::{Losses, Viewer},
-    route_effects::{bypassed_quota, refusing_behind, topics_behind},
-    sifting::Lost,
-};
-pub use self::{
-    declare::Declaration,
-    router::{PublishCheck, SizeLimit},
 };

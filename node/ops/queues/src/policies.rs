@@ -6,7 +6,6 @@
 pub(crate) mod checks;
 mod notes;
 pub(crate) mod preview;
-pub(crate) mod released;
 pub(crate) mod route_effects;
 pub(crate) mod sifting;
 pub(crate) mod source;

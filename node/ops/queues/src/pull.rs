@@ -24,9 +24,9 @@ impl Queues {
     ///
     /// # Errors
     /// The node cannot consume the channel now.
-    pub async fn pull_for(&self, holder: &Holder, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, Error> {
+    pub async fn pull(&self, holder: &Holder, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, Error> {
         self.node.mesh.note_subscription(&Name::channel(queue.topic.clone(), queue.channel.clone()));
-        self.pull_existing_for(holder, queue, pull).await
+        self.pull_existing(holder, queue, pull).await
     }
 
     /// The same for a protocol whose consumers create nothing. It has checked that the channel exists, and does not keep it
@@ -34,7 +34,7 @@ impl Queues {
     ///
     /// # Errors
     /// The node cannot consume the channel now.
-    pub async fn pull_existing_for(
+    pub async fn pull_existing(
         &self,
         holder: &Holder,
         queue: &Queue,

@@ -7,7 +7,7 @@ use bruit_broker::Refused;
 use bruit_env::LogThrottle;
 use bruit_gossip::Verb;
 use bruit_parts::NodeParts;
-use tokio::sync::{RwLock, Semaphore};
+use tokio::sync::RwLock;
 
 use crate::{answers::Answers, audit::AuditLog, recent_changes::RecentChanges, router::PublishRouter};
 
@@ -19,8 +19,6 @@ pub struct Queues {
     pub answers: Arc<Answers>,
     /// For the pulls that wait. The other connections are for acks and probes.
     pub(crate) pull_places: Arc<Places>,
-    /// As many again, for the programs that call [`Self::place_to_wait`].
-    pub(crate) permits_as_released: Semaphore,
     /// Whether dead letters may be moved. Each batch holds it for reading.
     pub(crate) may_move: RwLock<bool>,
     pub(crate) refused_pulls: LogThrottle,
@@ -46,7 +44,6 @@ impl Queues {
             ),
             audit: AuditLog::new(&node.env, &node.config, &node.watch),
             pull_places: Places::new(waiting_max),
-            permits_as_released: Semaphore::new(waiting_max),
             answers: Answers::new(&node.broker, node.config.limits.max_waiting_output),
             may_move: RwLock::new(true),
             refused_pulls: LogThrottle::default(),

@@ -51,10 +51,6 @@ pub(super) enum Refusing {
     Changes,
 }
 
-/// Marks a request that [`Endpoints::call`](super::Endpoints::call) makes for a client whose rights it has checked.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Admitted;
-
 /// Answers requests.
 pub struct App {
     pub(super) state: HttpState,
@@ -257,10 +253,9 @@ impl App {
         let is_from_peer = parts.extensions.get::<FromPeer>().is_some();
         // The guard has to see the query that the handler gets, but a stranger learns nothing about parameters.
         let checked = route.check(&mut parts, is_from_peer);
-        let is_admitted = is_from_peer || parts.extensions.get::<Admitted>().is_some();
         let mut refused = None;
-        if let Some(guard) = self.state.front.guard().filter(|_| !is_admitted)
-            && let Some(grant) = Box::pin(guard.admit_or_team(&parts, route.right, route.own)).await?
+        if let Some(guard) = self.state.front.guard().filter(|_| !is_from_peer)
+            && let Some(grant) = Box::pin(guard.admit(&parts, route.right, route.own)).await?
         {
             parts.extensions.insert(grant);
             refused = route.waits.then(|| guard.until_refused(&parts, route.right));
@@ -326,11 +321,9 @@ impl App {
     }
 }
 
-/// Whether a request is neither a probe, nor made for a client that was checked elsewhere.
+/// Whether a request is neither a probe, nor another node's.
 fn is_of_client(request: &Request) -> bool {
-    !gate::is_probe(request.uri().path())
-        && !is_from_peer(request)
-        && request.extensions().get::<Admitted>().is_none()
+    !gate::is_probe(request.uri().path()) && !is_from_peer(request)
 }
 
 /// Refuse a request in the form of the API that it is for.

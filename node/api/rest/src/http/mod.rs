@@ -20,9 +20,6 @@ mod handlers;
 mod listeners;
 mod openapi;
 mod parameters;
-#[cfg(test)]
-mod publishing_as_released;
-mod released;
 mod route;
 mod shortcut;
 #[cfg(test)]
@@ -45,8 +42,7 @@ use tokio::sync::oneshot;
 
 use self::{endpoints::app, handlers::options::LiveOptions};
 
-pub use self::{app::App, listeners::Listeners, released::Endpoints};
-// Releases have offered these here.
+pub use self::{app::App, listeners::Listeners};
 pub use bruit_http::{
     body::{Bodies, Received},
     extension::Extension,
@@ -54,7 +50,7 @@ pub use bruit_http::{
     origin::Origins,
     page::protect,
     reply,
-    serve::{Prelude, Service, TakeShortcut, has_tls, scheme, serve_with},
+    serve::{Prelude, Service, TakeShortcut, has_tls, scheme},
 };
 pub use bruit_queues::Changed;
 pub use bruit_queues::{

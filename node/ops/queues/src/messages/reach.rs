@@ -20,7 +20,6 @@ pub enum Reach {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum MessagesError {
     /// Says what to write instead.
     #[error("{0}")]

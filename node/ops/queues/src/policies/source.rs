@@ -54,7 +54,7 @@ impl Source<'_> {
 }
 
 /// As much of the author's name as the settings leave room for.
-pub(super) fn shortened_name(settings: &[Setting], author: &Author) -> Result<String, Error> {
+fn shortened_name(settings: &[Setting], author: &Author) -> Result<String, Error> {
     let longest = longest(settings);
     let room = POLICY_MAX.checked_sub(longest).ok_or(Error::PolicyTooLong(longest))?;
     let fitting = author.name.char_indices().take_while(|(at, c)| at + c.len_utf8() <= room);

@@ -72,7 +72,7 @@ pub(crate) async fn apply(call: Call, action: Action) -> Answer {
         asked_by: call.query.first("asked_by"),
         asked_ms: call.query.number("asked_ms"),
     };
-    let changed = call.queues().run_change(&name, action, &asker).await?;
+    let changed = call.queues().change(&name, action, &asker).await?;
     // It cannot be refused: scripts for nsqd send the same query to the endpoints of topics and of channels.
     let is_ignored = name.channel.is_none() && call.query.text("channel").is_some();
     let hint = is_ignored.then(|| "channel was ignored: this endpoint is about the whole topic".to_owned());

@@ -6,7 +6,7 @@ use bruit_cluster::ask::{INTERACTIVE, Who};
 use bruit_config::Sockets;
 use bruit_gossip::{About, Member};
 use bruit_http::reply::{self, Answer};
-use bruit_wire::lookup::{Entrance, Entrances, NamedEntrance, NamedEntrances, Reached};
+use bruit_wire::lookup::{Entrance, NamedEntrance, NamedEntrances, Reached};
 use http::{header::HOST, uri::Authority};
 
 use super::directory::{Asker, Directory};
@@ -51,7 +51,7 @@ pub(crate) async fn entrances(call: Call) -> Answer {
     // Gossip does not carry the ports for HTTPS.
     let asked =
         Vec::from_iter(chosen.iter().map(|(member, _)| member.peer.id).filter(|_| query.flag("tls", false)));
-    let answers = call.ask::<Entrances>(Who::Only(&asked), INTERACTIVE, None).await.nodes;
+    let answers = call.ask::<NamedEntrances>(Who::Only(&asked), INTERACTIVE, None).await.nodes;
     let others = chosen.into_iter().map(|(member, about)| NamedEntrance {
         id: Some(member.peer.id.to_string()),
         entrance: Entrance {
@@ -61,7 +61,7 @@ pub(crate) async fn entrances(call: Call) -> Answer {
             https_port: answers
                 .iter()
                 .find(|it| it.at.node == member.peer.id)
-                .map_or(0, |it| it.value.node.https_port),
+                .map_or(0, |it| it.value.node.entrance.https_port),
             zone: about.topology_zone.clone(),
         },
     });

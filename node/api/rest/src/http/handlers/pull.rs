@@ -103,7 +103,7 @@ pub(crate) async fn pull(call: Call) -> Answer {
         // Pulling would create the channel without its defaults.
         return Ok(reply::json(&pulled));
     }
-    let pulling = pin!(state.front.queues.pull_for(&holder, &queue, pull));
+    let pulling = pin!(state.front.queues.pull(&holder, &queue, pull));
     let leased = match head_start.pass_to(pulling).await {
         Err(error @ Error::TooManyPulls) => return Ok(reply::turned_away(error.into())),
         leased => leased?,
