@@ -78,6 +78,10 @@ pub struct Identify {
     pub relay: bool,
     /// Whether the client asks to send and receive headers. bruit's own.
     pub headers: bool,
+    /// The id of a node in whose mesh the client believes itself to be. bruit's own.
+    pub mesh_of: Option<String>,
+    /// Whether the client asks for the command `REAUTH`. bruit's own.
+    pub reauth: bool,
 }
 
 impl Identify {
@@ -86,20 +90,6 @@ impl Identify {
     ///
     /// Takes memory in proportion to `body`, whose length the decoder has limited.
     pub fn parse(body: &[u8], limits: &IdentifyLimits) -> Result<Self, ClientError> {
-        Self::parse_with_mesh(body, limits).map(|(identify, _)| identify)
-    }
-
-    /// Whether the body of an `IDENTIFY` asks for the command `REAUTH`. bruit's own.
-    pub fn asks_for_reauth(body: &[u8]) -> bool {
-        let asked = serde_json::from_slice::<Asked>(body).ok().and_then(|asked| asked.reauth);
-        asked.is_some_and(|asked| asked.get() == "true")
-    }
-
-    /// As [`parse`](Self::parse), with `mesh_of`: the id of a node in whose mesh the client believes itself to be. bruit's own.
-    pub fn parse_with_mesh(
-        body: &[u8],
-        limits: &IdentifyLimits,
-    ) -> Result<(Self, Option<String>), ClientError> {
         // Go replaces what is not UTF-8 instead of refusing it.
         let text = String::from_utf8_lossy(body);
         let asked: Option<Asked> = serde_json::from_str(&text).map_err(|_| ClientError::identify_json())?;
@@ -118,7 +108,7 @@ impl Identify {
             };
         let sample_rate = sample_rate(asked.sample_rate.unwrap_or(0))?;
         let msg_timeout = msg_timeout(asked.msg_timeout.unwrap_or(0), limits)?;
-        let identify = Self {
+        Ok(Self {
             client_id: asked.client_id,
             hostname: asked.hostname,
             user_agent: asked.user_agent.unwrap_or_default(),
@@ -136,8 +126,9 @@ impl Identify {
             topology_zone: asked.topology_zone.unwrap_or_default(),
             relay: asked.relay.unwrap_or(true),
             headers: asked.headers.is_some_and(|asked| asked.get() == "true"),
-        };
-        Ok((identify, asked.mesh_of.and_then(|asked| serde_json::from_str(asked.get()).ok())))
+            mesh_of: asked.mesh_of.and_then(|asked| serde_json::from_str(asked.get()).ok()),
+            reauth: asked.reauth.is_some_and(|asked| asked.get() == "true"),
+        })
     }
 }
 
@@ -180,6 +171,9 @@ pub struct IdentifyReply<'a> {
     /// Whether messages have headers on this connection, in both directions. bruit's own, and left out if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub headers: bool,
+    /// Whether the client may send `REAUTH`. bruit's own, and left out if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reauth: bool,
 }
 
 impl IdentifyReply<'_> {
@@ -187,17 +181,6 @@ impl IdentifyReply<'_> {
     pub fn to_json(&self) -> Vec<u8> {
         // Numbers, booleans and strings cannot fail to serialise.
         serde_json::to_vec(self).unwrap_or_default()
-    }
-
-    /// The same for a client that is granted `reauth`.
-    pub fn to_json_with_reauth(&self) -> Vec<u8> {
-        #[derive(Serialize)]
-        struct WithReauth<'a> {
-            #[serde(flatten)]
-            reply: IdentifyReply<'a>,
-            reauth: bool,
-        }
-        serde_json::to_vec(&WithReauth { reply: *self, reauth: true }).unwrap_or_default()
     }
 }
 
@@ -254,7 +237,7 @@ fn between(asked_ms: i64, min: Duration, max: Duration) -> Option<Duration> {
 
 go_object! {
     /// The fields as they were sent. The integers are as wide as nsqd's: there, a number that does not fit is bad
-    /// JSON, not a bad value. The last three have any type, since nsqd and earlier releases ignore them.
+    /// JSON, not a bad value. The last three have any type, since nsqd ignores them.
     struct Asked {
         client_id: Option<String>,
         hostname: Option<String>,

@@ -181,8 +181,8 @@ impl Session {
     /// # Errors
     /// A fatal error for the client.
     pub fn identify(&mut self, body: &[u8]) -> Result<Identified, ClientError> {
-        let (identify, mesh_of) = Identify::parse_with_mesh(body, &self.identify_limits())?;
-        if mesh_of.as_ref().is_some_and(|id| !self.facts.is_member(id)) {
+        let identify = Identify::parse(body, &self.identify_limits())?;
+        if identify.mesh_of.as_ref().is_some_and(|id| !self.facts.is_member(id)) {
             return Err(ClientError::other_mesh());
         }
         let (snappy, deflate) = self.compressions(&identify);
@@ -198,8 +198,7 @@ impl Session {
             self.relays = identify.relay;
             // Only a client that negotiates can learn that they are granted.
             self.has_headers = identify.headers && identify.feature_negotiation;
-            self.has_reauth =
-                self.facts.auth.is_some() && identify.feature_negotiation && Identify::asks_for_reauth(body);
+            self.has_reauth = self.facts.auth.is_some() && identify.feature_negotiation && identify.reauth;
             self.rules.max_msg_size += self.framing();
         }
         if !identify.feature_negotiation {
@@ -272,12 +271,13 @@ impl Session {
             auth_required: has_tokens && (!self.is_trusted || may_be_asked(&identify.user_agent)),
             auth_optional: has_tokens && self.is_trusted,
             headers: self.has_headers,
+            reauth: self.has_reauth,
             output_buffer_size: identify.output_buffer_size,
             output_buffer_timeout: identify.output_buffer_timeout.map_or(0, millis),
             topology_region: &self.facts.location.region,
             topology_zone: &self.facts.location.zone,
         };
-        if self.has_reauth { reply.to_json_with_reauth() } else { reply.to_json() }
+        reply.to_json()
     }
 }
 

@@ -45,6 +45,8 @@ fn an_empty_object_and_null_get_the_defaults() {
         topology_zone: String::new(),
         relay: true,
         headers: false,
+        mesh_of: None,
+        reauth: false,
     };
     assert_eq!(parse("{}"), defaults);
     assert_eq!(parse(" null\n"), defaults);
@@ -81,8 +83,25 @@ fn every_field_is_read() {
         topology_zone: "z".to_owned(),
         relay: true,
         headers: false,
+        mesh_of: None,
+        reauth: false,
     };
     assert_eq!(identify, expected);
+}
+
+#[test]
+fn the_fields_that_nsqd_ignores_may_have_any_type() {
+    let own = |json| {
+        let Identify { headers, mesh_of, reauth, .. } = parse(json);
+        (headers, mesh_of, reauth)
+    };
+    assert_eq!(own(r#"{"headers":true,"mesh_of":"1f","reauth":true}"#), (true, Some("1f".to_owned()), true));
+    assert_eq!(own(r#"{"headers":"true","mesh_of":7,"reauth":[true]}"#), (false, None, false));
+}
+
+#[test]
+fn reauth_is_read_beside_a_text_that_is_not_utf_8() {
+    assert!(Identify::parse(b"{\"client_id\":\"a\xff\",\"reauth\":true}", &LIMITS).unwrap().reauth);
 }
 
 #[test]
@@ -200,6 +219,7 @@ fn the_first_bad_value_in_order_is_the_one_told() {
 fn golden_reply() {
     let reply = IdentifyReply {
         headers: false,
+        reauth: false,
         max_rdy_count: 2500,
         version: "1.3.0",
         max_msg_timeout: 900_000,
@@ -220,6 +240,9 @@ fn golden_reply() {
     assert_eq!(
         String::from_utf8(reply.to_json()).unwrap(),
         r#"{"max_rdy_count":2500,"version":"1.3.0","max_msg_timeout":900000,"msg_timeout":60000,"tls_v1":false,"deflate":false,"deflate_level":6,"max_deflate_level":6,"snappy":false,"sample_rate":0,"auth_required":false,"output_buffer_size":16384,"output_buffer_timeout":250,"topology_region":"","topology_zone":""}"#
+    );
+    assert!(
+        IdentifyReply { reauth: true, ..reply }.to_json().ends_with(br#""topology_zone":"","reauth":true}"#)
     );
 }
 
