@@ -1,4 +1,4 @@
-//! A node's refusals, as the client reads them: by their fields, and by their sentences alone, which is all that older nodes send.
+//! A node's refusals, as the client reads them: by their fields, and by their sentences alone, as behind a proxy that strips headers.
 
 use std::time::Duration;
 

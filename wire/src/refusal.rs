@@ -7,13 +7,12 @@ mod sentences;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Not `x-bruit-refused`: to a buffer of 0.5.0, any value of that means `full`.
 pub const CODE_HEADER: &str = "x-bruit-error";
 pub const INDEX_HEADER: &str = "x-bruit-error-index";
 pub const LIMIT_HEADER: &str = "x-bruit-error-limit";
 /// How the sentence of [`Code::Untrusted`] begins, by which it is known where there are no headers.
 pub const UNTRUSTED: &str = "untrusted client";
-/// How clients up to 0.5.0 learn of [`Code::Full`]. Its only value is `full`.
+/// Sent with [`Code::Full`] only, and always with the value `full`.
 pub const FULL_HEADER: &str = "x-bruit-refused";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -30,15 +30,14 @@
 //! `bruit-relay` also has the asks 132 and 133, the tells 133 and 134, and the end of an open, for `#ephemeral` channels.
 //!
 //! Codes from 128 on are followed by a length u16 and that many bytes. A node skips those that it does not know,
-//! and also extra bytes at the end of an open. Neither may be sent to the first release: see
-//! [`VERSIONS`](crate::peer::VERSIONS).
+//! and also extra bytes at the end of an open.
 //!
 //! Credit is a limit on how many messages the owner may have sent over the link since it was opened. It can be
 //! lowered. Messages that were sent in the meantime count, and the owner answers with the limit that applies.
 
 use bytes::{Buf, TryGetError};
 
-/// The longest [`Open`], in bytes: the first release needs 1,288 at most, and the rest is for newer nodes.
+/// The longest [`Open`], in bytes: its fields take 1,288 at most, and the rest is for what is appended to them.
 pub const OPEN_MAX: usize = 4_096;
 /// Codes from here on are followed by a length.
 const LATER: u8 = 128;
@@ -106,20 +105,19 @@ pub enum Ask {
         /// Why.
         how: GiveBack,
     },
-    /// Keep a message in flight after this link has ended. A later link, or a receipt, answers for it. Only from
-    /// [version](crate::peer::LEASES) 4 on.
+    /// Keep a message in flight after this link has ended. A later link, or a receipt, answers for it.
     Detach {
         /// The message's sequence number.
         sequence: u64,
         /// Milliseconds until its delivery times out.
         left: u32,
     },
-    /// Send [`Tell::Confirmed`] once all requests so far are carried out. Only from version 4 on.
+    /// Send [`Tell::Confirmed`] once all requests so far are carried out.
     Confirm {
         /// Numbers these requests.
         serial: u32,
     },
-    /// No consumer has room for the messages that wait: tell another node of them. Only from version 4 on.
+    /// No consumer has room for the messages that wait: tell another node of them.
     Pass,
     /// Something that newer nodes send; skip it.
     Later,
@@ -134,9 +132,9 @@ pub enum GiveBack {
     Lost,
     /// Its consumer did not answer in time.
     TimedOut,
-    /// Its consumer wants it to be a dead letter at once. Only from [version](crate::peer::SIDECAR) 3 on.
+    /// Its consumer wants it to be a dead letter at once.
     Rejected,
-    /// Like [`Unseen`](Self::Unseen), and it is to wait for so many ms. Releases up to 0.3.0 leave out the wait.
+    /// Like [`Unseen`](Self::Unseen), and it is to wait for so many ms.
     Postponed(u32),
 }
 
@@ -170,17 +168,16 @@ pub enum Tell {
         served: bool,
     },
     /// No more messages come, and another server is about to take over: [detach](Ask::Detach) what consumers have, and end the
-    /// link. Only from [version](crate::peer::LEASES) 4 on.
+    /// link.
     Closing,
     /// All requests up to an [`Ask::Confirm`] are carried out.
     Confirmed {
         /// The serial of that request.
         serial: u32,
     },
-    /// Nothing flows: end the link, and open the next one when [invited](crate::invitation). Only from version 4 on.
+    /// Nothing flows: end the link, and open the next one when [invited](crate::invitation).
     Idle,
-    /// The highest priority among the messages that wait, from now on. Until this is sent it is the lowest of all. Only from
-    /// version 4 on.
+    /// The highest priority among the messages that wait, from now on. Until this is sent it is the lowest of all.
     Priority(i64),
     /// Something that newer nodes send; skip it.
     Later,

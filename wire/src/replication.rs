@@ -28,9 +28,8 @@
 //! A replica that retains history sends `room` before its first mark. It answers `audit` with index records, which list
 //! the synced messages of each topic that has a `keep` policy there, followed by `room`.
 //!
-//! Released versions know the kinds 1 to 7, and write no flags. Flag 1 of `open` says that the server knows the others. The
-//! replica then begins with `welcome`, and puts the answers to `ask` in front of those to `audit`. Released versions
-//! close a stream that begins with `open for`, so they get one stream for all owners.
+//! A server sets flag 1 of `open`. The replica then begins with `welcome`, and puts the answers to `ask` in front of those
+//! to `audit`.
 //!
 //! A node skips frames of kinds that it does not know, and bytes behind those that it reads.
 
@@ -54,7 +53,7 @@ pub enum Frame {
         generation: u64,
         /// Whose messages the server sends on behalf of: its own id, and the ids of those whose copies it serves.
         owners: Vec<u64>,
-        /// Whether the server knows the frames that released versions do not.
+        /// Flag 1, which every server sets.
         is_current: bool,
     },
     /// The server's first frame on a stream for one absent owner.
@@ -115,7 +114,7 @@ impl Frame {
                 let mut content = vec![VERSION];
                 content.extend_from_slice(&generation.to_le_bytes());
                 content.extend(words(owners));
-                // Released versions skip what is too short for another owner.
+                // The flags are what is too short for another owner.
                 content.extend(is_current.then_some(1));
                 (1, content, 0)
             }

@@ -13,7 +13,7 @@
 //! A pass works once, and only while its QUIC stream is open. So reaching the port for clients is not enough to open a
 //! trunk. Only the caller opens streams, and it never uses a number twice.
 //!
-//! Since [version](crate::peer::VERSIONS) 5, a stream of the trunk with the purpose Trunk continues one that the caller has opened over
+//! A stream of the trunk with the purpose Trunk continues one that the caller has opened over
 //! QUIC. Its first frame names that: 8 bytes that TLS exports for its connection under the label `bruit connection`, and its id
 //! (u64 LE). The callee accepts with a frame of one byte. In each direction, all further data follows the end of the QUIC stream.
 

@@ -80,7 +80,7 @@ pub fn are_headers_intact(frames: &[u8]) -> bool {
     message_frames(frames).all(|frame| read(frame) == Some(header_block_len(frame)))
 }
 
-/// Copy the messages in `frames` into frames that NSQ's clients and earlier releases can read.
+/// Copy the messages in `frames` into frames that NSQ's clients can read.
 pub fn without_headers(frames: &[u8]) -> BytesMut {
     let mut plain = BytesMut::with_capacity(frames.len());
     for message in message_frames(frames).filter_map(MessageView::parse_frame) {

@@ -1,7 +1,7 @@
-//! The one place that reads the words of a refusal. They are all that arrives from nodes up to 0.5.0, through a proxy that strips
-//! headers, and in NSQ's protocol, whose frames have no room for fields.
+//! The one place that reads the words of a refusal. They are all that arrives through a proxy that strips headers,
+//! and in NSQ's protocol, whose frames have no room for fields.
 //!
-//! Released clients read these sentences too, so they must stay. `node/tests/refusals.rs` provokes them, and
+//! The Python and TypeScript clients read these sentences too, so they must stay. `node/tests/refusals.rs` provokes them, and
 //! compares what this makes of them with the node's fields. A sentence may quote a client, so each is known by how it begins.
 
 use super::{Code, Refusal};

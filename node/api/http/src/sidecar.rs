@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub const HOST: HeaderName = HeaderName::from_static("bruit-sidecar-host");
 /// The region for which the application has signed a request to SQS.
 pub const REGION: HeaderName = HeaderName::from_static("bruit-sidecar-region");
-/// On a pull: the sidecar wants no message yet, and only its consumer is to stay. Earlier releases take it for an ordinary pull.
+/// On a pull: the sidecar wants no message yet, and only its consumer is to stay.
 pub const WAITS: HeaderName = HeaderName::from_static("bruit-sidecar-waits");
 /// On a pull: the sidecar pushes these messages, and needs the [`Terms`] in the answer.
 pub const PUSHES: HeaderName = HeaderName::from_static("bruit-sidecar-pushes");

@@ -52,7 +52,7 @@ const QUIET_MAX: Duration = Duration::from_secs(30);
 const LIST_EVERY: Duration = Duration::from_secs(2);
 /// With this header, a pull does not bring a deleted channel back.
 const LAST_DELETION: &str = "bruit-last-deletion";
-/// What a node of 0.2.0 is taken to mean, since it does not say.
+/// What applies to a channel until a node has named its terms.
 const USUAL_TERMS: sidecar::Terms = sidecar::Terms {
     lease: 60_000,
     backoff: None,
@@ -312,7 +312,6 @@ impl Declare for Remote {
             let mut target = format!("/declare?{}", query(queue));
             target
                 .extend(declaration.policies.iter().map(|(key, value)| format!("&{key}={}", escaped(value))));
-            // A node of 0.4.0 refuses the parameter, whatever its value.
             target.extend(declaration.is_forced.then_some("&force=true"));
             Declared::parse(&self.ask(Method::POST, target).await?).log(&queue.to_string());
             Ok(())
@@ -384,7 +383,7 @@ impl Source for Remote {
                     .with_channel(queue, |channel| channel.pulled_at)
                     .is_some_and(|at| at.elapsed() >= QUIET_MAX)
                 {
-                    // A message that an earlier release sends all the same is dropped, and so goes back unseen.
+                    // If this fails, the next round tries again.
                     drop(
                         self.clone()
                             .fetch(queue.clone(), Wanted { messages: 0, wait: Duration::ZERO }, None)

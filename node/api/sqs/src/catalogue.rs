@@ -7,7 +7,7 @@ use bruit_cluster::{
     ask::Missing,
     policies::{Setting, Unset},
 };
-use bruit_queues::{Existence, QUEUE_POLICIES_MAX, Source, queue_policies_max};
+use bruit_queues::{Existence, QUEUE_POLICIES_MAX, Source};
 use bruit_wire::human::grouped;
 
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
     call::Call,
     error::{Error, Kind, Result},
     name::QueueName,
-    sees::{PATIENCE, announce, is_seen_elsewhere},
+    sees::{PATIENCE, is_seen_elsewhere},
     settings::REDRIVE,
 };
 
@@ -92,7 +92,7 @@ pub(crate) async fn set_policies(
     let settings = Vec::from_iter(policies.iter().map(Setting::of));
     let source = Source::Attributes { queue: &name.queue, did, unset };
     let change = match call.api.queues().change_policies(&settings, source, &call.author()).await {
-        Err(bruit_queues::Error::TooManyPolicies) => return Err(no_room(&call.api)),
+        Err(bruit_queues::Error::TooManyPolicies) => return Err(no_room()),
         other => other?,
     };
     match change.is_saved {
@@ -102,13 +102,10 @@ pub(crate) async fn set_policies(
     }
 }
 
-fn no_room(api: &Api) -> Error {
-    let most = queue_policies_max(&api.node().mesh.view());
-    let advice = if most < QUEUE_POLICIES_MAX { ", or upgrade all nodes" } else { "" };
-    let most = grouped(most as f64);
-    Kind::OverLimit.because(format!(
-        "The mesh has room for {most} policies of queues. Delete some queues or tags{advice}."
-    ))
+fn no_room() -> Error {
+    let most = grouped(QUEUE_POLICIES_MAX as f64);
+    Kind::OverLimit
+        .because(format!("The mesh has room for {most} policies of queues. Delete some queues or tags."))
 }
 
 /// What a client did that has set these policies.
@@ -127,7 +124,5 @@ pub(crate) async fn change(
     if policies.is_empty() {
         return Ok(Vec::new());
     }
-    let missing = set_policies(call, name, &policies, Unset::Forgotten, did).await?;
-    announce(&call.api, name, true, policies).await;
-    Ok(missing)
+    set_policies(call, name, &policies, Unset::Forgotten, did).await
 }

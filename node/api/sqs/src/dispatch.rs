@@ -9,7 +9,6 @@ use axum::{
 };
 use bruit_cluster::ask::QUESTION_MAX;
 use bruit_env::BoxFut;
-use bruit_homes::Oldest;
 use bruit_http::{
     body::Received,
     extension::{Extension, is_from_peer},
@@ -41,7 +40,6 @@ use crate::{
     send,
     settings::no_permissions,
     signature::is_signed,
-    store::Accept,
     tags,
 };
 
@@ -221,9 +219,7 @@ async fn answer_peer(api: Arc<Api>, request: Request) -> Response {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
     let answered = match request.uri.path() {
-        Accept::PATH => answer::<Accept>(&api, &question).await,
         Cancel::PATH => answer::<Cancel>(&api, &question).await,
-        Oldest::PATH => answer::<Oldest>(&api, &question).await,
         Sees::PATH => answer::<Sees>(&api, &question).await,
         Settle::PATH => answer::<Settle>(&api, &question).await,
         TasksOf::PATH => answer::<TasksOf>(&api, &question).await,

@@ -47,7 +47,7 @@ pub(crate) enum Kind {
     RequestExpired,
     IncompleteSignature,
     ServiceUnavailable,
-    /// A FIFO queue is between two homes. To a client, the service is unavailable.
+    /// A FIFO queue has no home yet. To a client, the service is unavailable.
     NoHome,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Spelling {
 
 impl Kind {
     pub(crate) const fn spelling(self) -> Spelling {
-        /// The older errors have a prefix in their code.
+        /// Some of Amazon's errors have a prefix in their code.
         macro_rules! prefixed {
             ($name:literal) => {
                 (400, concat!("AWS.SimpleQueueService.", $name), $name)

@@ -273,7 +273,6 @@ async fn tasks_elsewhere(api: &Api, source: &QueueName) -> (Vec<Task>, bool) {
     {
         match reply {
             Reply::Answered(Ok(theirs)) => tasks.extend(theirs),
-            Reply::Older => {}
             _ => is_partial = true,
         }
     }

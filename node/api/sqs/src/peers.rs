@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_gossip::{Capability, Member, NodeId, Peer, View};
+use bruit_gossip::{Member, NodeId, Peer};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -23,21 +23,14 @@ pub(crate) trait Question: Serialize + DeserializeOwned + Send + Sync + 'static 
 /// What a node has said.
 pub(crate) enum Reply<T> {
     Answered(Result<T>),
-    /// It runs a release without this API.
-    Older,
     Silent(String),
 }
 
-/// The other nodes that are alive, without those whose release lacks this API. They would seem not to answer.
+/// The other nodes that are alive.
 pub(crate) fn others(api: &Api) -> Vec<Peer> {
     let view = api.node().mesh.view();
-    let is_asked = |it: &&Member| it.is_live() && it.peer.id != view.me() && !is_older(&view, it);
+    let is_asked = |it: &&Member| it.is_live() && it.peer.id != view.me();
     view.members().iter().filter(is_asked).map(|it| it.peer).collect()
-}
-
-/// Whether a node runs a release without this API.
-pub(crate) fn is_older(view: &View, member: &Member) -> bool {
-    view.lacks(member.peer.id, Capability::Sqs)
 }
 
 /// Those of them that have not missed their last deadline.
@@ -56,8 +49,8 @@ pub(crate) async fn ask_all<Q: Question>(
     let body = postcard::to_vec(question).expect("a question has no part that postcard cannot write");
     let answers = api.node().mesh.post(peers, (Q::PATH, &body), Q::TIMEOUT).await;
     let reply = |answer: std::result::Result<(u16, bytes::Bytes), String>| match answer {
-        Ok((200, body)) => postcard::from_bytes(&body).map_or(Reply::Older, Reply::Answered),
-        Ok((400 | 404, _)) => Reply::Older,
+        Ok((200, body)) => postcard::from_bytes(&body)
+            .map_or_else(|_| Reply::Silent("has sent an unreadable response".to_owned()), Reply::Answered),
         Ok((status, _)) => Reply::Silent(format!("responded with {status}")),
         Err(why) => Reply::Silent(why),
     };
@@ -78,7 +71,6 @@ pub(crate) async fn ask<Q: Question + Clone>(
     let peer = view.member(node).filter(|member| member.is_live()).map(|member| member.peer);
     let why = match ask_all(api, Vec::from_iter(peer), question).await.remove(&node) {
         Some(Reply::Answered(answer)) => return answer,
-        Some(Reply::Older) => "has to be upgraded".to_owned(),
         Some(Reply::Silent(why)) => why,
         None => "is away".to_owned(),
     };

@@ -18,7 +18,6 @@ use crate::{
     error::{Error, Kind, Result},
     name::{CHANNEL, FULL_NAME, QUEUE_NAME_MAX, QueueName},
     requests::{QueueRequest, required, within},
-    sees::announce,
     settings::{Settings, USUAL_RETENTION, channel_policy},
     tags,
 };
@@ -89,7 +88,6 @@ pub(crate) async fn create(mut call: Call) -> Answer {
     for part in [Name::topic(name.queue.topic.clone()), name.in_mesh()] {
         missing.extend(call.api.queues().create(&part, &call.author()).await?);
     }
-    announce(&call.api, &name, true, policies).await;
     call.reply_naming(missing, &json!({ "QueueUrl": call.url_of(&name) }))
 }
 
@@ -187,7 +185,6 @@ pub(crate) async fn delete(mut call: Call) -> Answer {
     let how = if has_reached_all(&call, &missing) { Unset::Forgotten } else { Unset::Retracted };
     let did = format!("unset the policies of the queue {name}");
     missing.extend(catalogue::set_policies(&call, &name, &policies, how, &did).await?);
-    announce(&call.api, &name, false, policies).await;
     call.reply_naming(missing, &Nothing {})
 }
 

@@ -1,10 +1,9 @@
 //! Asking other nodes how they see a queue.
 //!
-//! A node that was left out of the mesh's barrier may not know a queue that others do. Those of 0.2.0 always are.
+//! A node that was left out of the mesh's barrier may not know a queue that others do.
 
 use std::time::Duration;
 
-use bruit_broker::Policy;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -52,15 +51,4 @@ pub(crate) async fn is_seen_elsewhere(api: &Api, name: &QueueName) -> bool {
     let question = Sees { name: name.to_string(), exists: true, policies: Vec::new(), waits: false };
     let replies = peers::ask_all(api, peers::responsive(api), &question).await;
     replies.values().any(|reply| matches!(reply, Reply::Answered(Ok(true))))
-}
-
-/// Beside older nodes: wait until all that answer see whether a queue `exists`, and follow its `policies`.
-pub(crate) async fn announce(api: &Api, name: &QueueName, exists: bool, policies: Vec<Policy>) {
-    if !api.node().mesh.has_older_members() {
-        return;
-    }
-    let policies = policies.into_iter().map(|it| [it.pattern, it.key, it.value]).collect();
-    let question = Sees { name: name.to_string(), exists, policies, waits: true };
-    // One that is late catches up by gossip.
-    let _ = tokio::join!(biased; peers::ask_all(api, peers::responsive(api), &question), question.clone().answer(api));
 }

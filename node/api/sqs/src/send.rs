@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bruit_broker::Dedupe;
 use bruit_gossip::{Deletion, Name, View};
+use bruit_homes::Place;
 use bruit_http::{front::FORWARDED, reply::with_copies};
+use bruit_queues::Accepted;
 use bruit_wire::{nsq::HeaderBlock, refusal::Code};
 use http::{HeaderName, request::Parts};
 use ring::digest::{SHA256, digest};
@@ -21,7 +23,7 @@ use crate::{
     queues::complete_fifo,
     requests::{BatchRequest, SendRequest, required, within},
     settings::{DELAY, MESSAGE_MAX, Options},
-    store::{Accepted, Outgoing, Stored, sequence_number, store},
+    store::{Outgoing, sequence_number, store},
 };
 
 /// Longest group, deduplication id or attempt id.
@@ -67,10 +69,10 @@ pub(crate) async fn one(mut call: Call) -> Answer {
     let rules = Rules::of(&call, &name);
     rules.check_fifo(&request)?;
     let (message, sent) = rules.prepare(request)?;
-    let Accepted { stored, too_few_copies } =
+    let Accepted { places, too_few_copies, .. } =
         store(&call.api, &name, vec![message], bruit_broker::Charge::Publish).await?;
     call.api.node().watch.callers.note_publish(&call.caller(), 1);
-    Ok(with_copies(call.reply(&sent.at(&name, stored.first())?)?, too_few_copies))
+    Ok(with_copies(call.reply(&sent.at(&name, places.first())?)?, too_few_copies))
 }
 
 /// SendMessageBatch
@@ -90,12 +92,12 @@ pub(crate) async fn batch(mut call: Call) -> Answer {
         messages.extend(message);
         outcomes.push((id, sent));
     }
-    let Accepted { stored, too_few_copies } =
+    let Accepted { places, too_few_copies, .. } =
         store(&call.api, &name, messages, bruit_broker::Charge::Publish).await?;
-    call.api.node().watch.callers.note_publish(&call.caller(), stored.len());
-    let mut stored = stored.iter();
+    call.api.node().watch.callers.note_publish(&call.caller(), places.len());
+    let mut places = places.iter();
     let batch = Batch::from_iter(
-        outcomes.into_iter().map(|(id, sent)| (id, sent.and_then(|sent| sent.at(&name, stored.next())))),
+        outcomes.into_iter().map(|(id, sent)| (id, sent.and_then(|sent| sent.at(&name, places.next())))),
     );
     Ok(with_copies(call.reply(&batch)?, too_few_copies))
 }
@@ -112,10 +114,10 @@ pub(crate) fn size_as_sent(request: &SendRequest) -> usize {
 }
 
 impl Sent {
-    fn at(self, name: &QueueName, stored: Option<&Stored>) -> Result<Self> {
+    fn at(self, name: &QueueName, place: Option<&Place>) -> Result<Self> {
         let unknown =
             || Kind::ServiceUnavailable.because("The queue's home has not said where the message is.");
-        let Stored { owner, term, sequence } = *stored.ok_or_else(unknown)?;
+        let Place { owner, term, sequence, .. } = *place.ok_or_else(unknown)?;
         let sequence_number = name.is_fifo().then(|| sequence_number(term, sequence));
         Ok(Self {
             id: Some(checksum::message_id(owner.bits(), name.topic(), sequence)),

@@ -243,7 +243,7 @@ impl Settings {
         all
     }
 
-    /// These settings without what has no effect. A queue that an earlier release has made lacks that.
+    /// These settings without what has no effect. A queue that 0.3.0 or earlier has stored may lack that.
     pub(crate) fn in_effect(&self) -> Self {
         Self { echoed: Echoed::default(), ..self.clone() }
     }
@@ -324,7 +324,7 @@ impl Settings {
         Ok(())
     }
 
-    /// The values of [`OPTIONS`] and [`ECHOED`]. 0.3.0 reads only the first, so that has all if it can.
+    /// The values of [`OPTIONS`] and [`ECHOED`]. The first has all if that fits into one policy.
     fn texts(&self, name: &QueueName) -> (String, Option<String>) {
         let all = format!("{}{}", self.options, self.echoed);
         if name.queue.to_string().len() + OPTIONS.len() + all.len() <= POLICY_MAX {

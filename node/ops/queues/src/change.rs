@@ -1,15 +1,13 @@
 //! Pausing, resuming, emptying and deleting topics and channels, on every node that has them.
 //!
-//! A removal goes through the mesh's barrier, unless a member is [`older`]. A pause is forwarded to the others, and absent nodes
+//! A removal goes through the mesh's barrier. A pause is forwarded to the others, and absent nodes
 //! catch up through an order in gossip. The report says what was done where, once that is durable.
 //!
 //! **A delete applies to the whole mesh**: a user who deletes a topic wants it gone, not gone from one
 //! host until gossip brings its channels back. There is one exception. If nsqadmin has hidden a producer of the
 //! topic (its tombstone) and then deletes the topic there, the delete applies to that node only.
 
-mod older;
-
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bruit_access::http_client::escaped;
 use bruit_broker::Topic;
@@ -23,6 +21,9 @@ use bruit_wire::{ChannelName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use crate::{audit::Author, error::Error, queues::Queues};
+
+/// The least time for which a node waits for a peer's answer. It gives up as soon as the peer is marked down.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
 /// What to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,8 +82,6 @@ enum Origin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reach {
     ThisNode,
-    /// A forwarded deletion is also recorded in the catalogue, since the first node may die before its gossip gets out.
-    ThisNodeAndCatalogue,
     /// This node forwards the request.
     AllNodes,
 }
@@ -104,7 +103,6 @@ impl Reach {
     const fn of(origin: Origin, action: Action, is_tombstoned: bool) -> Self {
         match (origin, action) {
             (_, Action::Delete) if is_tombstoned => Self::ThisNode,
-            (Origin::Peer, Action::Delete) => Self::ThisNodeAndCatalogue,
             (Origin::Peer | Origin::LocalClient, _) => Self::ThisNode,
             (Origin::RepeatingClient, Action::Pause | Action::Resume) => Self::ThisNode,
             // A repeated request to empty or delete counts anew, for messages may have come since.
@@ -126,7 +124,7 @@ pub struct Report {
 pub struct Changed {
     #[serde(flatten)]
     pub report: Report,
-    /// Only for a removal that has passed the barrier without some nodes. 0.4.0 never sends it.
+    /// Only for a removal that has passed the barrier without some nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     messages_may_stay: Option<bool>,
 }
@@ -134,7 +132,7 @@ pub struct Changed {
 impl Changed {
     /// Whether a removal has to be repeated when the missing nodes are back.
     pub fn messages_may_stay(&self) -> bool {
-        self.messages_may_stay.unwrap_or_else(|| self.report.missing.iter().any(Missing::may_keep_messages))
+        self.messages_may_stay.unwrap_or(false)
     }
 
     const fn of(report: Report) -> Self {
@@ -180,9 +178,6 @@ impl Queues {
         let view = mesh.current_view().await;
         let may_be_last = view.channels(topic.as_str()).iter().all(|it| channels.contains(it))
             && view.members().iter().all(Member::is_live);
-        if may_be_last && mesh.has_older_members() {
-            return Ok(self.change(&whole, Action::Delete, &asker).await?.missing);
-        }
         if may_be_last
             && let Some(removed) = mesh.delete_with_last_channels(topic, channels, &asker.shown()).await?
         {
@@ -229,7 +224,7 @@ async fn apply_everywhere(
 
     // Decide how far the request reaches, and whether it may.
     let view = node.mesh.current_view().await;
-    if older::is_given_up(node, asker, name) {
+    if is_given_up(node, asker, name) {
         return Err(Error::TooLate);
     }
     let origin = Origin::of(queues, asker, name, action);
@@ -238,13 +233,9 @@ async fn apply_everywhere(
         return Err(Error::TooManyPauses);
     }
 
-    let is_by_barrier = reach == Reach::AllNodes && !node.mesh.has_older_members();
-    let changed = match action {
-        Action::Empty if is_by_barrier => remove(&node.mesh, name, Verb::Empty, asker).await?,
-        Action::Delete if is_by_barrier => remove(&node.mesh, name, Verb::Delete, asker).await?,
-        Action::Delete if reach != Reach::ThisNode => {
-            Changed::of(older::delete(node, name, asker, reach).await?)
-        }
+    let changed = match (action, reach) {
+        (Action::Empty, Reach::AllNodes) => remove(&node.mesh, name, Verb::Empty, asker).await?,
+        (Action::Delete, Reach::AllNodes) => remove(&node.mesh, name, Verb::Delete, asker).await?,
         _ => {
             let mut report = if reach == Reach::AllNodes {
                 forward(node, name, action, asker).await
@@ -264,6 +255,19 @@ async fn apply_everywhere(
         return answer_without_queue(&view, name, reach).map(Changed::of);
     }
     Ok(changed)
+}
+
+/// Whether a peer's request was held up for so long that its client may have had an answer. It would now take what was created or
+/// published since. An old time alone is no proof, since the peer's clock may be wrong.
+fn is_given_up(node: &NodeParts, asker: &Asker, name: &Name) -> bool {
+    let Some(asked_ms) = asker.asked_ms.filter(|_| asker.is_peer()) else {
+        return false;
+    };
+    let mesh = &node.mesh;
+    let age = Duration::from_millis(node.env.wall_ms().saturating_sub(asked_ms));
+    let is_carried_out =
+        || mesh.recent_removals(age).iter().any(|it| it.name == *name && it.until_ms >= asked_ms);
+    age > PATIENCE_MIN && (mesh.is_catching_up() || is_carried_out())
 }
 
 /// The request for other nodes, with who has asked, and when.
@@ -394,22 +398,21 @@ impl Request for ChangeRequest<'_> {
     }
 }
 
-/// Apply the change on the other nodes that have the queue.
+/// Pause or resume the queue on the other nodes that have it.
 async fn forward(node: &NodeParts, name: &Name, action: Action, asker: &Asker) -> Report {
     let NodeParts { mesh, env, .. } = node;
     let request = ChangeRequest { name, action, asker, now_ms: env.wall_ms() };
-    let order = action.order(env.wall_ms());
 
     // Every node with the topic has its lasting channels, even before gossip says so.
     let channel = name.channel.as_ref().filter(|_| name.is_ephemeral() || !mesh.view().was_made(name));
     let who = Who::Queue(name.topic.as_str(), channel.map(ChannelName::as_str));
     let Answers { nodes, missing } = mesh.request(who, &request, NORMAL).await;
 
-    // Gossip reaches nodes that are away or not yet known to have the queue. It goes last, or the nodes above would have
-    // nothing left to count.
+    // Gossip reaches nodes that are away or not yet known to have the queue.
     let is_found = !nodes.is_empty() || !missing.is_empty() || mesh.view().knows_name(name);
     // A name that nobody knows gets 404, and must not be paused once it is created. A node that seeks its mesh cannot tell.
-    if let Some(order) = order.filter(|_| is_found || !mesh.has_settled()) {
+    if is_found || !mesh.has_settled() {
+        let order = if action == Action::Pause { Order::Pause } else { Order::Resume };
         mesh.order(name.clone(), order).await;
     }
     Report { done: nodes.into_iter().flat_map(|node| node.value.done).collect(), missing }
@@ -423,16 +426,6 @@ fn shown(name: &Name) -> String {
 }
 
 impl Action {
-    /// The order for nodes that are away. A deleted name is remembered as such.
-    const fn order(self, now_ms: u64) -> Option<Order> {
-        match self {
-            Self::Pause => Some(Order::Pause),
-            Self::Resume => Some(Order::Resume),
-            Self::Empty => Some(Order::Empty { until_ms: now_ms }),
-            Self::Delete => None,
-        }
-    }
-
     const fn drops_messages(self) -> bool {
         matches!(self, Self::Empty | Self::Delete)
     }
@@ -493,23 +486,5 @@ impl Report {
             );
         }
         self.done.insert(0, At { at: node.mesh.name(), value: Affected { messages } });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_answer_of_an_earlier_release_is_judged_by_its_words() {
-        let may_stay = |why: &str, said: &str| {
-            let text =
-                format!(r#"{{"done":[],"missing":[{{"node":"000000000000000d","why":"{why}"}}]{said}}}"#);
-            serde_json::from_str::<Changed>(&text).unwrap().messages_may_stay()
-        };
-        let keeps = "down for 2 s, keeps what has no copy in reach";
-        assert!(may_stay("other words", r#","messages_may_stay":true"#));
-        assert!(!may_stay(keeps, r#","messages_may_stay":false"#));
-        assert!(may_stay(keeps, "") && !may_stay("is not running", ""));
     }
 }

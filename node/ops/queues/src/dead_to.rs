@@ -76,7 +76,6 @@ impl Destination for DeadTo {
             let contents = marked.iter().map(|(block, body)| Content { headers: block.headers(), body });
             let messages = Vec::from_iter(contents.map(|content| (content, Duration::ZERO)));
             if !messages.is_empty() {
-                queues.router.check_homes_keep_letters(target, &messages).map_err(|why| why.to_string())?;
                 let published = queues.publisher(target).await.charged(Charge::Move).publish(
                     target,
                     PublishKind::Moved,

@@ -51,7 +51,7 @@ pub use self::{
     moving::{Destination, MOVED_MAX},
     policies::{
         Applied,
-        checks::{QUEUE_POLICIES_MAX, queue_policies_max},
+        checks::QUEUE_POLICIES_MAX,
         preview::{Losses, Viewer},
         route_effects::{bypassed_quota, refusing_behind, topics_behind},
         sifting::Lost,

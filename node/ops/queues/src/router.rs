@@ -32,7 +32,6 @@ use std::{sync::Arc, time::Duration};
 use bruit_broker::{Admit, Broker, Charge, Numbered, Refused, Signal, Staging, TARGETS_MAX, Ticket, Topic};
 use bruit_cluster::MeshHandle;
 use bruit_env::Env;
-use bruit_gossip::Capability;
 use bruit_homes::{Batch, Forwarded, Homes, Mode, Place, PublishError, Sequence, Stored};
 use bruit_wire::{TopicName, nsq::Content};
 
@@ -235,14 +234,6 @@ impl PublishRouter {
         Ok(if topic.has_home() { Destination::Home(name.clone()) } else { Destination::Here(topic) })
     }
 
-    /// Whether there are quotas, and no node that could become a home is too old for them.
-    fn do_all_know_quotas(&self) -> bool {
-        self.broker.policies().quotas().next().is_some() && {
-            let view = self.mesh.view();
-            !view.members().iter().any(|member| view.lacks(member.peer.id, Capability::Quotas))
-        }
-    }
-
     fn store_part(
         &self,
         part: &Part,
@@ -282,7 +273,7 @@ impl PublishRouter {
             Destination::Home(topic) => {
                 debug_assert!(pending.forwarded.is_none(), "the response of another home would be dropped");
                 let mut batch = Batch::of(mode, messages);
-                if charge != Charge::Publish && self.do_all_know_quotas() {
+                if charge != Charge::Publish && self.broker.policies().quotas().next().is_some() {
                     batch.set_charge(charge);
                 }
                 let bytes = batch.bytes();

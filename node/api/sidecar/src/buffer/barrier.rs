@@ -169,7 +169,7 @@ impl Buffer {
         topics.map(|topic| Earlier { end: topic.end(), topic }).filter(Earlier::are_waiting).collect()
     }
 
-    /// The sources of all routes that lead to a topic. `None` if no node has told, as those up to 0.6.0 cannot.
+    /// The sources of all routes that lead to a topic. `None` if no node has told.
     ///
     /// A list of routes would not do, since it leaves out those that the token does not manage.
     async fn upstream_of(&self, topic: &TopicName) -> Option<Vec<String>> {

@@ -9,7 +9,7 @@ use bruit_fetch::escaped;
 use bruit_http::publish_check::{PATH, PublishCheck};
 use bruit_wire::TopicName;
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use tokio::time::Instant;
 
 use super::{Buffer, Hold};
@@ -71,7 +71,7 @@ impl Buffer {
         Ok(Some(format!("headers and body may have {} bytes together (--max-msg-size)", limits.message)))
     }
 
-    /// Whether a node says that it would refuse a publish to the topic. Those up to 0.5.0 cannot.
+    /// Whether a node says that it would refuse a publish to the topic.
     pub(super) async fn is_refused(&self, topic: &TopicName) -> bool {
         let Some(answer) = self.check(topic).await.filter(|it| is_from_node(PATH, it)) else { return false };
         matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
@@ -80,26 +80,15 @@ impl Buffer {
 
     /// `None` if nothing responds.
     async fn ask_for_limits(&self, topic: &TopicName) -> Option<Sizes> {
-        if let Ok(check) = serde_json::from_slice::<PublishCheck>(self.check(topic).await?.body()) {
-            return Some(Sizes { message: check.max_msg_size, request: check.max_body_size });
-        }
-        // Nodes up to 0.5.0 tell whoever may read their settings.
-        let message = self.setting("/config/max_msg_size").await?;
-        Some(Sizes { message, request: self.setting("/config/max_body_size").await? })
-    }
-
-    async fn setting(&self, path: &str) -> Option<usize> {
-        let answer = self.question(Method::GET, path).await?;
-        let is_told = answer.status() == StatusCode::OK && is_from_node(path, &answer);
-        Some(serde_json::from_slice(answer.body()).ok().filter(|_| is_told).unwrap_or(usize::MAX))
+        let check = serde_json::from_slice::<PublishCheck>(self.check(topic).await?.body());
+        Some(
+            check
+                .map_or(Sizes::UNLIMITED, |it| Sizes { message: it.max_msg_size, request: it.max_body_size }),
+        )
     }
 
     async fn check(&self, topic: &TopicName) -> Option<Response<Bytes>> {
-        self.question(Method::POST, &format!("{PATH}?topic={}", escaped(topic.as_str()))).await
-    }
-
-    async fn question(&self, method: Method, target: &str) -> Option<Response<Bytes>> {
-        let request = Request::builder().method(method).uri(target).body(Bytes::new()).ok()?;
-        self.ask(request, Duration::ZERO).await.ok()
+        let request = Request::post(format!("{PATH}?topic={}", escaped(topic.as_str())));
+        self.ask(request.body(Bytes::new()).ok()?, Duration::ZERO).await.ok()
     }
 }

@@ -118,7 +118,7 @@ impl Task {
         }
     }
 
-    /// Failures are left to others to log: the forwarder meets the same, except that nodes up to 0.4.0 lack the endpoint.
+    /// Failures are left to others to log: the forwarder meets the same.
     async fn send(&mut self) {
         let body = serde_json::to_vec(&self.report).unwrap_or_default();
         let request = Request::post(PATH).header(CONTENT_TYPE, "application/json").body(body.into());

@@ -104,7 +104,7 @@ impl Entries {
         }
 
         let (refusal, why) = (response::refusal(answer)?, said["message"].as_str()?);
-        // The one flaw of a message that fails its whole batch, and that only its queue can tell. Nodes up to 0.5.0 name no index.
+        // The one flaw of a message that fails its whole batch, and that only its queue can tell. A proxy may strip the index.
         if refusal.code == Code::DeduplicationIdMissing
             && let Some(index) = self.first_without_deduplication_id
         {

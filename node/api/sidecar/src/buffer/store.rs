@@ -264,7 +264,7 @@ impl fmt::Display for Refusal {
             Self::Forbidden(why) | Self::TooLarge(why, _) | Self::Unavailable(why) => why,
             // The broker's own sentence names flags that a sidecar lacks.
             Self::DiskFull => "the disk of this sidecar's buffer is full: free some space",
-            // Clients of NSQ's protocol, and older ones, know a full queue by "quota" and "is full".
+            // Clients of NSQ's protocol know a full queue by "quota" and "is full".
             Self::Full { has_dead_letters: true } => {
                 "quota of this sidecar's buffer is full, and its dead letters count: see `bruit dead --buffer`, or raise --buffer-size"
             }

@@ -10,14 +10,14 @@ use bruit_cluster::{
     Creation,
     ask::{Answers, Request},
 };
-use bruit_gossip::{Capability, Name};
+use bruit_gossip::Name;
 use bruit_parts::NodeParts;
 use bruit_wire::ChannelName;
 use serde::{Deserialize, Serialize};
 
 use super::{
     errors::source_of,
-    reach::{MessagesError, Reach, add_earlier_releases, name_earlier_releases, unreadable},
+    reach::{MessagesError, Reach, unreadable},
     target::{Gone, Queue, TOPIC_WITH_RETRIES, Target, gone_for_replay, selector},
 };
 use crate::{change::Report, queues::Queues};
@@ -90,7 +90,7 @@ pub struct Outcome {
     /// Scheduled messages that could not be cancelled, because no channel has received them yet.
     #[serde(default)]
     pub unreached: u64,
-    /// How many of the promoted messages and routed copies were retries. Nodes of 0.4.0 count neither these nor the next.
+    /// How many of the promoted messages and routed copies were retries.
     #[serde(default)]
     pub retries: u64,
     /// How many of them were scheduled, in any channel.
@@ -180,16 +180,10 @@ async fn change_everywhere(
     }
 
     let mine = change_here(queues, change, delays).await?;
-    let Answers { nodes, mut missing } = match delays {
+    let Answers { nodes, missing } = match delays {
         Delays::Retries => change.target.ask(node, reach, false, &RetriesRequest(change), mine).await?,
         _ => change.target.ask(node, reach, change.create, change, mine).await?,
     };
-    if change.verb == Verb::Promote && reach == Reach::Mesh {
-        add_earlier_releases(node, Capability::Promotion, &mut missing);
-    }
-    if delays == Delays::Retries {
-        name_earlier_releases(node, Capability::RetryPromotion, &mut missing);
-    }
 
     let retries = nodes.iter().map(|node| node.value.retries).sum();
     let scheduled = nodes.iter().map(|node| node.value.scheduled).sum();

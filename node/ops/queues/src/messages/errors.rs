@@ -16,7 +16,7 @@ use std::{
 use bruit_access::http_client::escaped;
 use bruit_broker::{Cause, Channel, ERRORS, dead_letter_channel, source_channel};
 use bruit_cluster::ask::{Answers, INTERACTIVE, Missing, Request, SCAN, Who};
-use bruit_gossip::{Capability, NodeId};
+use bruit_gossip::NodeId;
 use bruit_parts::NodeParts;
 pub use bruit_pull::headline;
 use bruit_pull::{Failure, Queue};
@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 pub use self::kind::error_kind;
 use self::vanished::Vanished;
 pub(super) use self::vanished::vanished_text;
-use super::reach::{MessagesError, Reach, name_earlier_releases};
+use super::reach::{MessagesError, Reach};
 use crate::queues::Queues;
 
 /// How far apart a failure and a death may be to belong together, in ms. The two nodes' clocks may differ, and a text from
@@ -230,8 +230,7 @@ fn retries_here(node: &NodeParts, queue: &Queue) -> Part {
 /// The texts of a channel's latest retries, and the nodes that do not respond.
 pub(super) async fn retry_texts(node: &NodeParts, reach: Reach, queue: &Queue) -> (LastErrors, Vec<Missing>) {
     let request = ErrorsRequest { queue, ids: None };
-    let mut answers = reach.ask(node, Who::All, &request, INTERACTIVE, Some(retries_here(node, queue))).await;
-    name_earlier_releases(node, Capability::Promotion, &mut answers.missing);
+    let answers = reach.ask(node, Who::All, &request, INTERACTIVE, Some(retries_here(node, queue))).await;
     (latest(answers.nodes.into_iter().map(|node| node.value)), answers.missing)
 }
 

@@ -1,10 +1,7 @@
 //! The filter of the live tail: conditions, a text to search for, or a comparison with a JSON field.
 
 use bruit_broker::{AND, Comparison, Conditions, Key};
-use bruit_gossip::Capability;
 use bruit_wire::nsq::Content;
-
-use super::selection::capability_for;
 
 /// Most names on the way to a field.
 const DEPTH_MAX: usize = 100;
@@ -15,7 +12,7 @@ pub(super) enum Filter {
     Only(Conditions),
     /// In lower case. A text such as `type ~ order.*` is meant as conditions too.
     Contains(String, Option<Conditions>),
-    /// One field, which every release reads in a tail. Its value may be meant as it stands, commas included, or as in conditions.
+    /// One field. Its value may be meant as it stands, commas included, or as in conditions.
     Field(Comparison, Option<Conditions>),
 }
 
@@ -29,23 +26,6 @@ impl Filter {
             (None, Some(conditions)) if Conditions::begin_with_key(text) => Self::Only(conditions),
             // What cannot be read as conditions is a text, as it is while somebody still types it.
             (None, conditions) => Self::Contains(text.to_lowercase(), conditions),
-        }
-    }
-
-    /// What a node needs to find all that this one does for the filter that was `typed`.
-    pub(super) fn needs(&self, typed: &str) -> Option<Capability> {
-        let is_plain = || {
-            let (name, rest) = typed.split_once(['=', '<', '>']).unwrap_or_default();
-            !name.trim().starts_with('.')
-                && !name.contains(['$', '[', '/'])
-                && !typed.contains("==")
-                && !rest.contains([',', '\''])
-        };
-        match self {
-            Self::Only(conditions) => Some(capability_for(conditions)),
-            Self::All | Self::Contains(_, None) => None,
-            Self::Field(..) if is_plain() => None,
-            Self::Field(..) | Self::Contains(..) => Some(Capability::Comparisons),
         }
     }
 

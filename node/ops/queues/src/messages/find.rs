@@ -16,7 +16,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bruit_access::http_client::escaped;
 use bruit_broker::is_source;
 use bruit_cluster::ask::{Answers, At, Missing, Request, SCAN, Who};
-use bruit_gossip::{Capability, NodeId};
+use bruit_gossip::NodeId;
 use bruit_parts::NodeParts;
 use bruit_wire::{TopicName, auth::Grant};
 use serde::{Deserialize, Serialize};
@@ -28,8 +28,8 @@ pub use self::{
     story::{ChannelStory, State, Story},
 };
 use super::{
-    reach::{MessagesError, Reach, here, name_earlier_releases},
-    selection::{Selection, capability_for, is_ambiguous},
+    reach::{MessagesError, Reach, here},
+    selection::{Selection, is_ambiguous},
     target::Gone,
 };
 use crate::{error::Error, queues::Queues, reader::Reader};
@@ -91,14 +91,6 @@ impl Find {
     fn alternative(&self) -> Option<&Selection> {
         self.fallback.as_ref().filter(|it| it.contains.as_deref().is_some_and(is_ambiguous))
     }
-
-    /// Whether the fallback has to wait until a first pass has found nothing. If only some nodes looked for it at once, their matches
-    /// would keep the others from looking.
-    fn needs_second_pass(&self, node: &NodeParts) -> bool {
-        let view = node.mesh.view();
-        let has_earlier = || view.members().iter().any(|it| view.lacks(it.peer.id, Capability::Alternatives));
-        self.alternative().is_none() || has_earlier()
-    }
 }
 
 /// Has a node search these topics.
@@ -139,7 +131,7 @@ impl Queues {
         if let Some(fallback) = find.fallback.take_if(|_| find.cursor.is_fallback) {
             find.selection = fallback;
         }
-        let second_pass = if find.needs_second_pass(node) { find.fallback.take() } else { None };
+        let second_pass = if find.alternative().is_none() { find.fallback.take() } else { None };
         let (topics, has_further) = topics_of(node, pattern, &find.cursor, grant).await?;
         let Answers { nodes, missing } = ask_all(node, reach, &topics, &find).await?;
         let Find { count, cursor, .. } = find;
@@ -231,13 +223,6 @@ async fn ask_all(
         tokio::join!(reach.ask(node, who, &request, SCAN, None), search_here(node, topics, find));
     answers.nodes.push(here(node, mine?));
 
-    let view = mesh.view();
-    let has_any = |node| {
-        topics.iter().any(|topic| view.producers(topic.as_str()).iter().any(|it| it.member.peer.id == node))
-    };
-    let needed = find.selection.only.as_deref().map_or(Capability::Search, capability_for);
-    answers.missing.retain(|it| !view.lacks(it.at.node, needed) || has_any(it.at.node));
-    name_earlier_releases(node, needed, &mut answers.missing);
     answers.missing.extend(topics.iter().flat_map(|topic| mesh.away(Who::Messages(topic.as_str(), None))));
     Ok(answers)
 }

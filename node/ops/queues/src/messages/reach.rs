@@ -4,7 +4,6 @@ use std::{io, time::Duration};
 
 use bruit_broker::{Refused, Topic};
 use bruit_cluster::ask::{Answers, At, Missing, Request, Who};
-use bruit_gossip::Capability;
 use bruit_parts::NodeParts;
 
 use crate::error::Error;
@@ -63,25 +62,6 @@ impl Reach {
 /// Label a value as this node's.
 pub(super) fn here<T>(node: &NodeParts, value: T) -> At<T> {
     At { at: node.mesh.name(), value }
-}
-
-/// Add the nodes that lack a capability. To an endpoint that they do not know, they respond as if they lacked the queue.
-pub(super) fn add_earlier_releases(node: &NodeParts, needed: Capability, missing: &mut Vec<Missing>) {
-    let view = node.mesh.view();
-    for member in view.members().iter().filter(|it| it.is_live() && view.lacks(it.peer.id, needed)) {
-        missing.retain(|it| it.at.node != member.peer.id);
-        missing.push(Missing::away(member, node.env.wall_ms()));
-    }
-    name_earlier_releases(node, needed, missing);
-}
-
-/// Say of the nodes that are missing because they lack a capability that this is why.
-pub(super) fn name_earlier_releases(node: &NodeParts, needed: Capability, missing: &mut [Missing]) {
-    let view = node.mesh.view();
-    let is_earlier = |id| view.member(id).is_some_and(|it| it.is_live()) && view.lacks(id, needed);
-    for one in missing.iter_mut().filter(|one| is_earlier(one.at.node)) {
-        "runs a release that cannot do this".clone_into(&mut one.why);
-    }
 }
 
 pub(super) fn unreadable(topic: &Topic, error: io::Error) -> MessagesError {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bruit_access::http_client::escaped;
 use bruit_broker::{AND, Comparison, Conditions};
-use bruit_gossip::Capability;
 use bruit_wire::MessageId;
 use jiff::tz::TimeZone;
 
@@ -138,11 +137,6 @@ impl Selection {
             (Some(from), Some(to)) => format!(" published from {} to {}", shown(from), shown(to)),
         }
     }
-}
-
-/// What another node needs to select messages by these conditions.
-pub(super) fn capability_for(only: &Conditions) -> Capability {
-    if only.has_comparisons() { Capability::Comparisons } else { Capability::Search }
 }
 
 /// Whether a search that is taken for an id or a comparison may also be a text in a body, as `retries > 3` is.

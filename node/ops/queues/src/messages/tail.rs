@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     filter::Filter,
     message::{BYTES_MAX, MESSAGES_MAX, Message},
-    reach::{MessagesError, Reach, here, name_earlier_releases},
+    reach::{MessagesError, Reach, here},
 };
 use crate::{error::Error, queues::Queues};
 
@@ -43,7 +43,7 @@ pub struct Page {
     pub skipped: u64,
     #[serde(default)]
     pub missing: Vec<Missing>,
-    /// The filter, if it was read as conditions. An earlier release reads them as a text.
+    /// The filter, if it was read as conditions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only: Option<String>,
 }
@@ -117,7 +117,7 @@ impl Queues {
 
     /// # Errors
     /// The topic is unknown, or the filter is wrong.
-    pub async fn tail(&self, mut tail: Tail) -> Result<Page, MessagesError> {
+    pub async fn tail(&self, tail: Tail) -> Result<Page, MessagesError> {
         let node = &self.node;
         let mine = self.tail_here(&tail).await?;
         if mine.is_none() && !node.mesh.current_view().await.knows(&tail.topic) {
@@ -126,16 +126,8 @@ impl Queues {
 
         let filter = tail.filter()?;
         let only = if let Filter::Only(conditions) = &filter { Some(conditions.to_string()) } else { None };
-        // In the spelling that every release with conditions reads.
-        tail.filter = only.clone().unwrap_or(tail.filter);
         let who = Who::Messages(&tail.topic, None);
-        let Answers { mut nodes, mut missing } = Reach::Mesh.ask(node, who, &tail, INTERACTIVE, mine).await;
-        if let Some(needed) = filter.needs(&tail.filter) {
-            let view = node.mesh.view();
-            let earlier = nodes.extract_if(.., |it| view.lacks(it.at.node, needed));
-            missing.extend(earlier.map(|it| Missing { at: it.at, why: String::new() }));
-            name_earlier_releases(node, needed, &mut missing);
-        }
+        let Answers { mut nodes, missing } = Reach::Mesh.ask(node, who, &tail, INTERACTIVE, mine).await;
 
         let mut cursor = tail.after.clone().unwrap_or_else(|| {
             let view = node.mesh.view();

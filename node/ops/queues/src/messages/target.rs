@@ -14,17 +14,16 @@ use bruit_wire::{ChannelName, MessageId, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    reach::{MessagesError, Reach, here, name_earlier_releases},
-    selection::{Selection, capability_for},
+    reach::{MessagesError, Reach, here},
+    selection::Selection,
 };
 use crate::error::Error;
 
-/// What names the topic for other nodes if there are conditions. An earlier release would ignore those, and take all messages.
-/// Now it misses the topic, and refuses.
+/// What names the topic for other nodes if there are conditions, in place of `topic`.
 pub const TOPIC_WITH_CONDITIONS: &str = "only_in";
-/// The same if only retries are to be promoted. An earlier release would promote the scheduled messages too.
+/// The same if only retries are to be promoted.
 pub const TOPIC_WITH_RETRIES: &str = "retries_in";
-/// The same if a channel's filter has to apply. An earlier release would show what it withholds.
+/// The same if a channel's filter has to apply.
 pub const TOPIC_WITH_FILTER: &str = "filtered_in";
 
 /// A topic, or one of its channels.
@@ -75,9 +74,6 @@ impl Target {
                 node.mesh.request_widely(Who::Messages(self.topic.as_str(), channel), request, SCAN).await;
         }
         answers.nodes.splice(..0, mine.map(|mine| here(node, mine)));
-        if let Some(only) = &self.selection.only {
-            name_earlier_releases(node, capability_for(only), &mut answers.missing);
-        }
 
         if answers.nodes.is_empty() && answers.missing.is_empty() {
             let has_topic = node.mesh.current_view().await.knows(self.topic.as_str());

@@ -1,11 +1,8 @@
 //! Whether policies that can be read can also hold in this mesh, and whether it has room for them.
 
-use bruit_broker::{ARRANGEMENTS, Policy, SQS_HOME, STORE, default_key, is_route, plain_key};
-use bruit_cluster::{
-    ask::NodeName,
-    policies::{Setting, capability_for},
-};
-use bruit_gossip::{Capability, Deletion, Name, POLICIES_MAX, View};
+use bruit_broker::{ARRANGEMENTS, Policy, SQS_HOME, STORE, default_key, plain_key};
+use bruit_cluster::policies::Setting;
+use bruit_gossip::{Deletion, Name, POLICIES_MAX, View};
 use bruit_homes::is_home_text;
 
 use super::{notes::matching_topics, source::Source};
@@ -13,21 +10,12 @@ use crate::{error::Error, queues::Queues};
 
 /// Most policies that the mesh may have when a queue's attributes add one. The rest is left to operators.
 pub const QUEUE_POLICIES_MAX: usize = POLICIES_MAX / 4 * 3;
-/// The same beside a node of 0.1.0, which drops the oldest of 16,384.
-const OLDER_POLICIES_MAX: usize = 12_288;
-
-/// Which of those two limits applies.
-pub fn queue_policies_max(view: &View) -> usize {
-    let has_older = view.members().iter().any(|member| view.lacks(member.peer.id, Capability::Sqs));
-    if has_older { OLDER_POLICIES_MAX } else { QUEUE_POLICIES_MAX }
-}
 
 pub(super) fn check_room(view: &View, settings: &[Setting], source: Source<'_>) -> Result<(), Error> {
     let exists = |it: &Setting| view.policy(&it.pattern, &it.key).is_some();
     let added = settings.iter().filter(|it| it.value.is_some() && !exists(it)).count();
     let removed = settings.iter().filter(|it| it.value.is_none() && exists(it)).count();
-    let most =
-        if matches!(source, Source::Attributes { .. }) { queue_policies_max(view) } else { POLICIES_MAX };
+    let most = if matches!(source, Source::Attributes { .. }) { QUEUE_POLICIES_MAX } else { POLICIES_MAX };
     if added > 0 && view.policies().len() + added > most + removed {
         return Err(Error::TooManyPolicies);
     }
@@ -56,12 +44,12 @@ pub(super) fn has_effect(view: &View, setting: &Setting, source: Source<'_>) -> 
     let stored = view.policy(&setting.pattern, &setting.key).map(|it| &it.value);
     match (source, &setting.value) {
         (Source::Declaration(_), value) => Ok(stored != value.as_ref()),
-        // Scripts for 0.4.0, and `import --prune`, delete a queue and then unset its defaults.
+        // `import --prune` deletes a queue, and then unsets its defaults.
         (Source::Operator { .. }, None) if stored.is_none() && is_default_of_deleted(view, setting) => {
             Ok(false)
         }
         (Source::Operator { .. }, None) if stored.is_none() => Err(Error::NoPolicy),
-        // The exports of 0.2.0 have it, and have to be imported as before.
+        // Files that 0.2.0 has exported have it, and must still be imported.
         (Source::Operator { .. }, Some(value)) if setting.key == SQS_HOME => match is_home_text(value) {
             true => Ok(false),
             false => Err(Error::InvalidPolicy(format!(
@@ -82,12 +70,8 @@ impl Queues {
         }
     }
 
-    /// Whether a policy that can be read can also hold in this mesh.
-    ///
-    /// # Errors
-    /// The error says what to do first.
-    pub fn check_policy(&self, policy: &Policy) -> Result<(), Error> {
-        self.check_capabilities(&policy.key, &policy.value)?;
+    /// Whether a policy that can be read can also hold in this mesh. The error says what to do first.
+    fn check_policy(&self, policy: &Policy) -> Result<(), Error> {
         self.check_store(policy)?;
         self.check_arrangement(policy)
     }
@@ -136,20 +120,6 @@ impl Queues {
         Err(Error::InvalidPolicy(format!(
             "{channel} has the policy {key}, and can have only one of order, priority and fair: choose another pattern, or \
              first run bruit policy unset '{pattern}' {key}"
-        )))
-    }
-
-    /// Refuse a policy that holds only if all nodes follow it, while one cannot. One that is away may come back as it was.
-    fn check_capabilities(&self, key: &str, value: &str) -> Result<(), Error> {
-        let view = self.node.mesh.view();
-        let Some(needed) = capability_for(key, value) else { return Ok(()) };
-        let Some(older) = view.members().iter().find(|member| view.lacks(member.peer.id, needed)) else {
-            return Ok(());
-        };
-        let NodeName { node, host } = NodeName::of(older);
-        let key = if is_route(key) { "routes" } else { key };
-        Err(Error::InvalidPolicy(format!(
-            "{host} ({node}) runs a release that does not know {key}: upgrade it first, or have it forgotten if it is gone"
         )))
     }
 }

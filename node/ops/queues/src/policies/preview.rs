@@ -97,12 +97,7 @@ impl Queues {
                 theirs.attendance.take().into_iter().for_each(|it| consumers.add(&at, it));
                 report.add(theirs);
             }
-            // A note names the nodes that refuse the question because they do not know the policy.
-            let unanswered = answers
-                .missing
-                .into_iter()
-                .filter(|it| !unattended::ignores(&view, it.at.node, &setting.key));
-            let missing = self.away_with_topics_of(&setting).into_iter().chain(unanswered);
+            let missing = self.away_with_topics_of(&setting).into_iter().chain(answers.missing);
             report.missing = BTreeMap::from_iter(missing.map(|it| (it.at.node, it))).into_values().collect();
             unasked = self.note_on_unasked(&setting, &report.missing);
         }

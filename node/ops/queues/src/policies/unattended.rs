@@ -2,9 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_broker::{
-    Policies, Policy, PolicyKind, Topic, UNCLAIMED, UNUSED, is_dead_letter_channel, plain_key,
-};
+use bruit_broker::{Policies, Policy, Topic, UNCLAIMED, UNUSED, is_dead_letter_channel, plain_key};
 use bruit_cluster::{
     ask::{At, NodeName},
     unused::takes_dead_letters,
@@ -17,8 +15,6 @@ use super::sifting::Lost;
 
 use super::notes::matching_topics;
 
-/// How many older nodes a note names. It counts the rest.
-const NAMED_MAX: usize = 10;
 /// A consumer that has only just left is expected back within this time. Scripts stop their workers, and then set policies.
 const DEPLOY: Duration = Duration::from_secs(10 * 60);
 
@@ -34,7 +30,7 @@ pub(super) struct Attendance {
 /// What the nodes have said of their consumers.
 #[derive(Default)]
 pub(super) struct Consumers {
-    /// Earlier releases do not say, so their announcements count.
+    /// The nodes that have responded. Of any other, the announcements count.
     asked: BTreeSet<NodeId>,
     consumed: BTreeSet<String>,
     doubtful: Vec<At<Lost>>,
@@ -105,36 +101,16 @@ pub(super) fn notes(
     consumers: &Consumers,
     is_paused: impl Fn(&Name) -> bool,
 ) -> Vec<String> {
-    let key = plain_key(&policy.key);
-    let (mut notes, beside_older) = match key {
-        _ if policy.value == "off" => return Vec::new(),
-        UNUSED => (notes_on_unused(policy, view, after, consumers, is_paused), "no channel is deleted"),
-        UNCLAIMED => (Vec::from_iter(note_on_unclaimed(policy, view)), "the backlog there stays"),
-        _ => return Vec::new(),
-    };
-    let older = view.members().iter().filter(|member| ignores(view, member.peer.id, key));
-    notes.extend(note_on_older(&Vec::from_iter(older.map(NodeName::of)), key, beside_older));
-    notes
-}
-
-fn note_on_older(older: &[NodeName], key: &str, consequence: &str) -> Option<String> {
-    let (run, they_are) = match older {
-        [] => return None,
-        [_] => ("runs", "it is"),
-        _ => ("run", "they are"),
-    };
-    let named = older.iter().take(NAMED_MAX).map(|NodeName { node, host }| format!("{host} ({node})"));
-    let nodes = Vec::from_iter(named).join(", ") + &and_more(older.len().saturating_sub(NAMED_MAX));
-    Some(format!("{nodes} {run} a release that does not know {key}: {consequence} until {they_are} upgraded"))
+    match plain_key(&policy.key) {
+        _ if policy.value == "off" => Vec::new(),
+        UNUSED => notes_on_unused(policy, view, after, consumers, is_paused),
+        UNCLAIMED => Vec::from_iter(note_on_unclaimed(policy, view)),
+        _ => Vec::new(),
+    }
 }
 
 fn and_more(count: usize) -> String {
     if count == 0 { String::new() } else { format!(" and {count} more") }
-}
-
-/// Whether a node is too old for a policy that can be set all the same.
-pub(super) fn ignores(view: &View, node: NodeId, key: &str) -> bool {
-    PolicyKind::of(key).and_then(PolicyKind::wished).is_some_and(|wished| view.lacks(node, wished))
 }
 
 fn notes_on_unused(
@@ -192,20 +168,4 @@ fn note_on_unclaimed(Policy { pattern, .. }: &Policy, view: &View) -> Option<Str
     }
     let channel = view.lasting_channels(pattern).into_iter().find(|it| !is_dead_letter_channel(it))?;
     Some(format!("unclaimed applies only while {pattern} has no channel, and it has {channel}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_older_node_is_named_or_counted() {
-        let older =
-            Vec::from_iter((1..=12).map(|n| NodeName { node: NodeId::new(n), host: format!("h{n}") }));
-        let note = |count| note_on_older(&older[..count], UNUSED, "nothing goes");
-        assert_eq!(note(0), None);
-        assert!(note(1).unwrap().starts_with("h1 (0000000000000001) runs a"));
-        assert!(note(2).unwrap().starts_with("h1 (0000000000000001), h2 (0000000000000002) run a"));
-        assert!(note(12).unwrap().contains("h10 (000000000000000a) and 2 more run a"));
-    }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bruit_broker::{Admit, Broker, Charge, Policies, Reached, Refused, TARGETS_MAX, TooWide, millis};
 use bruit_cluster::MeshHandle;
-use bruit_gossip::Capability;
 use bruit_homes::{Mode, PublishError};
 use bruit_wire::{TopicName, human::grouped, refusal::Code};
 
@@ -159,27 +158,6 @@ impl PublishRouter {
         let destination =
             self.destination(target, Charge::Exempt).map_err(|why| in_target(target, why.into()))?;
         Ok(Part::new(destination, Role::Target, indexes, all))
-    }
-
-    /// Refuse to move dead letters to a home of 0.3.0 whose topic has `dedupe`. It would drop them as repeats.
-    pub(crate) fn check_homes_keep_letters(
-        &self,
-        target: &TopicName,
-        letters: &[Message<'_>],
-    ) -> Result<(), Refused> {
-        let policies = self.broker.policies();
-        let view = self.mesh.view();
-        let would_drop = |topic: &str| {
-            let home = view.home(topic).and_then(|home| home.current());
-            let is_older = home.is_some_and(|home| view.lacks(home.node, Capability::MovedLetters));
-            is_older && policies.has_home(topic) && policies.deduplication(topic).is_some()
-        };
-        match self.reach(&policies, target, letters)?.iter().find(|it| would_drop(it.topic.as_str())) {
-            Some(it) => {
-                Err(Refused::Failed(format!("the home of {} has to be upgraded first", it.topic).into()))
-            }
-            None => Ok(()),
-        }
     }
 
     fn count_dropped(&self, source: &TopicName, dropped: usize) {

@@ -102,7 +102,7 @@ fn admit<T>(
     let limit = SizeLimit { bytes: call.state.config.limits.max_msg_size, sentence: with_headers_may_have };
     let check = call.state.front.queues.router.check(topic).within(limit);
     let checked = entries.iter_mut().enumerate().map(|(index, entry)| {
-        // Buffers of 0.5.0 read the number.
+        // For people, and for programs behind a proxy that strips the index.
         let numbered = |TypedError { error, refusal }| {
             ApiError::sentence(error.status, format!("message {}: {}", index + 1, error.code))
                 .typed(refusal.at(index))

@@ -1,7 +1,6 @@
 //! `/mesh/dismiss`: ends the findings that stay until somebody has seen them.
 
 use bruit_cluster::ask::{Answers, Missing, NORMAL, Who};
-use bruit_gossip::Capability;
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_watch::watch::buffers::Owner;
 use bruit_wire::auth::Scope;
@@ -35,11 +34,8 @@ pub(crate) async fn dismiss(call: Call) -> Answer {
     }
 
     let dismissed = watch.dismiss(&named) + u64::from(is_buffer);
-    let Answers { nodes, mut missing } =
+    let Answers { nodes, missing } =
         call.ask(Who::All, NORMAL, Some(Dismissed { dismissed, missing: Vec::new() })).await;
-    // Earlier releases have no such findings.
-    let view = call.state.mesh.view();
-    missing.retain(|missing| !view.lacks(missing.at.node, Capability::Dismissals));
     let dismissed = nodes.iter().map(|node| node.value.dismissed).sum();
     if dismissed == 0 && missing.is_empty() {
         return Err(ApiError::absent("FINDING_NOT_FOUND"));

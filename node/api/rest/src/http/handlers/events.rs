@@ -30,7 +30,7 @@ pub(crate) async fn events(mut call: Call) -> Answer {
     let (wanted, _) = selection.map_err(ApiError::invalid)?;
     let team = call.watching_team();
     call.peer_query = match &team {
-        // Earlier releases send the events of all teams, of which few may be left.
+        // A team with too many patterns is not named. It then gets the events of all teams, of which few may be left.
         Some(team) => format!("n={EVENTS_MAX}{}{}", wanted.query(), team.query()),
         None => format!("n={count}{}", wanted.query()),
     };

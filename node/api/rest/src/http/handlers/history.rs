@@ -40,7 +40,6 @@ pub(crate) struct Period {
     from: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     to: Option<String>,
-    /// An earlier release ignores conditions, and so does not repeat them.
     #[serde(skip_serializing_if = "Option::is_none")]
     only: Option<String>,
     /// What to write if the conditions were meant otherwise.

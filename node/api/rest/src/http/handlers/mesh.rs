@@ -63,11 +63,10 @@ pub(crate) async fn copies(call: Call) -> Response {
     struct Copies {
         #[serde(flatten)]
         report: ReplicationReport,
-        /// Releases up to 0.4.0 have none.
-        placement: Option<PlacementReport>,
+        placement: PlacementReport,
     }
     let replication = &call.state.replication;
-    let copies = Copies { report: replication.report(), placement: Some(replication.placement()) };
+    let copies = Copies { report: replication.report(), placement: replication.placement() };
     call.reply_per_node(INTERACTIVE, copies).await
 }
 
@@ -280,7 +279,7 @@ mod tests {
             hostname: "vm".to_owned(),
             tcp_port: 4150,
             http_port: 4151,
-            version: "0.3.0".to_owned(),
+            version: "1.2.3".to_owned(),
             topology_zone: "z".to_owned(),
             topology_region: "r".to_owned(),
             draining: false,
@@ -296,7 +295,7 @@ mod tests {
         };
         assert_eq!(
             serde_json::to_string(&MemberRow::of(&member, NodeId::new(1), Some(true))).unwrap(),
-            r#"{"id":"0000000000000001","state":"suspect","gossip_address":"10.0.0.1:4160","mesh_address":"10.0.0.1:4161","broadcast_addresses":["10.0.0.1"],"hostname":"vm","tcp_port":4150,"http_port":4151,"version":"0.3.0","topology_zone":"z","topology_region":"r","draining":false,"holds_copies":true,"rtt_us":180,"since_ms":1795242404000,"generation":3,"self":true}"#
+            r#"{"id":"0000000000000001","state":"suspect","gossip_address":"10.0.0.1:4160","mesh_address":"10.0.0.1:4161","broadcast_addresses":["10.0.0.1"],"hostname":"vm","tcp_port":4150,"http_port":4151,"version":"1.2.3","topology_zone":"z","topology_region":"r","draining":false,"holds_copies":true,"rtt_us":180,"since_ms":1795242404000,"generation":3,"self":true}"#
         );
         member.about = None;
         member.rtt = None;

@@ -216,7 +216,7 @@ fn check_may_pass_on(call: &Call, Policy { pattern, key, value }: &Policy) -> Re
         _ => return Ok(()),
     };
     call.require(|reader| {
-        // The exports of 0.2.0 have SQS's policy, and an administrator has to import them as before.
+        // Files that 0.2.0 has exported have SQS's policy, and an administrator must still be able to import them.
         if key != SQS_REDRIVE {
             // A route takes the whole topic, whatever its pattern says of channels.
             let read = reader.check_source(sources, channels.filter(|_| key == DEAD_TO));

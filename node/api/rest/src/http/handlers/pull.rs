@@ -23,7 +23,7 @@ use crate::http::{HttpState, call::Call};
 /// How long a pull waits by default, and at most. Proxies give up after a minute.
 pub(super) const WAIT: Duration = Duration::from_secs(10);
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The header with which a worker asks for its channel's defaults. Earlier releases would refuse a parameter.
+/// The header with which a worker asks for its channel's defaults.
 const DEFAULTS: &str = "bruit-defaults";
 /// The header with the last deletion of its queue that a worker knows of. After a later one, it has to declare the queue again.
 const LAST_DELETION: &str = "bruit-last-deletion";

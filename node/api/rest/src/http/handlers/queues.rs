@@ -1,6 +1,6 @@
 //! `/mesh/queues`: topics and channels with their figures.
 //!
-//! Users and nodes ask at the same path, and older nodes rely on that. So it has three answers:
+//! Users and nodes ask at the same path, so it has three answers:
 //!
 //! | query | who asks | answer |
 //! |---|---|---|

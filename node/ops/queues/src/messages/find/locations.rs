@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bruit_access::http_client::escaped;
 use bruit_broker::Cause;
 use bruit_cluster::ask::{Answers, At, NORMAL, Request, Who};
-use bruit_gossip::{Capability, NodeId};
+use bruit_gossip::NodeId;
 use bruit_parts::NodeParts;
 use bruit_pull::{Queue, Via};
 use bruit_wire::{MessageId, TopicKey, TopicName, auth::Grant};
@@ -18,7 +18,7 @@ use super::{
 use crate::{
     messages::{
         errors::{texts_of, vanished_text},
-        reach::{Reach, here, name_earlier_releases},
+        reach::{Reach, here},
     },
     queues::Queues,
 };
@@ -56,12 +56,10 @@ pub(super) async fn add(queues: &Queues, reach: Reach, grant: Option<&Grant>, fo
         // A node that has just failed to answer is not waited for again.
         let view = node.mesh.view();
         let others = view.members().iter().filter(|member| member.is_live()).map(|it| it.peer.id);
-        let is_asked =
-            |id: &NodeId| view.lacks(*id, Capability::Search) || missing.iter().all(|it| it.at.node != *id);
+        let is_asked = |id: &NodeId| missing.iter().all(|it| it.at.node != *id);
         let others = Vec::from_iter(others.filter(is_asked));
-        let Answers { nodes, missing: mut silent } =
+        let Answers { nodes, missing: silent } =
             reach.ask(node, Who::Only(&others), &LocateRequest(&about), NORMAL, None).await;
-        name_earlier_releases(node, Capability::Search, &mut silent);
         missing.extend(silent);
 
         for At { at, value: locations } in nodes.into_iter().chain([here(node, locate(node, &about))]) {

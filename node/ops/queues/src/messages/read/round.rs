@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_access::http_client::escaped;
 use bruit_cluster::ask::{Answers, At, Missing, NORMAL, NodeName, Request, Who};
-use bruit_gossip::{Capability, NodeId, View};
+use bruit_gossip::{NodeId, View};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -20,7 +20,7 @@ use crate::{
     queues::Queues,
 };
 
-/// Longest position that is sent in a URL, where 0.3.0 expects it. A URL has less than 64 KiB.
+/// Longest position that is sent in a URL, which has less than 64 KiB. A longer one goes into the body.
 pub const POSITION_IN_URL_MAX: usize = 65_000;
 
 const GONE: &str = "had messages that went unread: they were emptied or deleted, are beyond the policy keep, or are not at its replica";
@@ -133,11 +133,10 @@ async fn ask(queues: &Queues, reach: Reach, wanted: &Read, search: Search) -> Fo
     let Answers { nodes, mut missing } = match search {
         Search::Quick => reach.ask(node, Who::Messages(topic, None), &request, NORMAL, mine).await,
         Search::Thorough => {
-            // Releases without homes cannot be read. The quick search has named those that have the topic.
             let live = view.members().iter().filter(|member| member.is_live()).map(|member| member.peer.id);
-            let readable = Vec::from_iter(live.filter(|node| !view.lacks(*node, Capability::Homes)));
+            let live = Vec::from_iter(live);
             let away = node.mesh.away(Who::Messages(topic, None));
-            let mut answers = reach.ask(node, Who::Only(&readable), &request, NORMAL, mine).await;
+            let mut answers = reach.ask(node, Who::Only(&live), &request, NORMAL, mine).await;
             answers.missing.extend(away);
             answers
         }

@@ -116,7 +116,7 @@ async fn the_endpoints_of_nsq_do_not_drop_more_than_was_meant() {
 }
 
 #[tokio::test]
-async fn what_nodes_of_earlier_releases_ask_is_understood() {
+async fn what_other_nodes_ask_is_understood() {
     let node = Fixture::start().await;
     node.post("/topic/create?topic=t", "").await;
     node.post("/channel/create?topic=t&channel=c", "").await;
@@ -136,7 +136,7 @@ async fn what_nodes_of_earlier_releases_ask_is_understood() {
 }
 
 #[tokio::test]
-async fn a_node_that_would_ignore_the_conditions_is_not_told_the_topic() {
+async fn with_conditions_other_nodes_are_told_the_topic_under_another_key() {
     let node = Fixture::start().await;
     node.post("/topic/create?topic=t", "").await;
     node.post("/channel/create?topic=t&channel=c", "").await;

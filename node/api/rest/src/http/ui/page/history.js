@@ -152,15 +152,8 @@ export const cancelling = (tools, topic, id) =>
     doing: 'Cancel',
   })
 
-/** What promoted messages have been waiting for. Nodes of 0.4.0 do not say. */
-const delays = (number, { retries = 0, scheduled = 0 }) =>
-  [
-    `${counted(retries, 'message')} waiting for a retry`,
-    counted(scheduled, 'scheduled message'),
-    number > retries + scheduled && `${counted(number - retries - scheduled, 'message')} of either kind`,
-  ]
-    .filter(Boolean)
-    .join(' and ')
+/** What promoted messages have been waiting for. */
+const delays = ({ retries, scheduled }) => `${counted(retries, 'message')} waiting for a retry and ${counted(scheduled, 'scheduled message')}`
 
 export const promoting = (tools, topic, channel) =>
   picking(
@@ -169,7 +162,7 @@ export const promoting = (tools, topic, channel) =>
       title: `Deliver the deferred messages of ${channel} now`,
       verb: 'promote',
       wanted: ({ which, ...more }) => ({ topic, channel, retrying: which !== 'all', ...more }),
-      tells: (number, report) => `${delays(number, report)} will be due now. This cannot be undone.`,
+      tells: (number, report) => `${delays(report)} will be due now. This cannot be undone.`,
       told: (number) => `${counted(number, 'message')} promoted.`,
       command: ({ which, ...more }) => `bruit promote ${topic}/${channel}${which === 'all' ? '' : ' --retrying'}${flags(more)}`,
       doing: 'Promote',

@@ -83,11 +83,10 @@ export function watchStates(isWanted, hear) {
   let known = null
   async function next() {
     const states = !document.hidden && isWanted() ? await ask('data?states=1').catch(() => null) : null
-    // An earlier release answers with a whole screen.
-    const text = states?.unusual ? JSON.stringify(states) : null
-    if (text !== known) hear(text && states, known != null && text != null)
+    const text = states && JSON.stringify(states)
+    if (text !== known) hear(states, known != null && text != null)
     known = text
-    setTimeout(next, states && !text ? HOLDS : STATES_EVERY)
+    setTimeout(next, STATES_EVERY)
   }
   next()
 }

@@ -211,10 +211,9 @@ export function drawing(mesh, selected, select) {
   return { hidden, picture: h('svg.map', attributes, parts) }
 }
 
-function legend(hidden, hosts) {
+function legend(hidden) {
   const sample = (kind, text) =>
     h('li', h('svg', { viewBox: '0 -6 44 12', 'aria-hidden': 'true' }, h(`g.arrow.${kind}`, h('path.shaft', { d: 'M0 0h36' }), h('path.head', { d: 'M43 0 32-5v10z' }))), text)
-  const older = hosts.filter(({ row }) => row && !row.links).length
   return h(
     'ul.legend',
     sample('copy', 'copies to a replica'),
@@ -222,7 +221,6 @@ function legend(hidden, hosts) {
     sample('serve', 'is served by'),
     isGrouped && h('li', '× down   – stopped   ? unknown   ↓ draining   1 one disk   S serving   filled: backlog'),
     hidden > 0 && h('li', `${counted(hidden, 'smaller link')} not drawn`),
-    older > 0 && h('li', `The deliveries of ${counted(older, 'older node')} are unknown`),
   )
 }
 
@@ -236,6 +234,6 @@ export function meshMap(data, { states, chosen }, set) {
     { title: 'Map', note: `as ${shortened(mesh.viewer, 40)} sees it`, tools, class: 'mapped' },
     picture,
     story.length > 0 && h('ul.findings', { 'aria-label': 'What is unusual' }, story.map(({ look, text }) => h('li', { class: look }, h('b', text)))),
-    legend(hidden, mesh.hosts),
+    legend(hidden),
   )
 }

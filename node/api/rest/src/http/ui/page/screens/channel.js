@@ -95,8 +95,7 @@ const retried = ({ failures, deaths }) => failures.map((failed, at) => Math.max(
 
 const verdict = (row, clients) => (row.fails ? badge('warn', 'Fails') : isSlow(row, clients) && badge('warn', 'Slow'))
 
-/** A column of what nodes of earlier releases do not know about a worker. */
-const measured = (name, cell, small) => ({ name, number: true, small, cell: (row) => (row.timed_out == null ? '–' : cell(row)) })
+const measured = (name, cell, small) => ({ name, number: true, small, cell })
 
 const workerList = (workers, data) =>
   listing({

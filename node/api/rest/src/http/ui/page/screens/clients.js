@@ -116,7 +116,7 @@ const connections = (all, data, set, tools) =>
         name: 'Queue',
         cell: (row) => (row.topic ? link(['topics', row.topic, row.channel], h('span.faint', `${row.topic} / `), row.channel) : h('span.faint', 'publishes')),
       },
-      { name: 'In flight', number: true, cell: (row) => row.topic && (row.via ? (row.timed_out == null ? '–' : count(row.in_flight)) : `${row.in_flight} of ${row.ready}`) },
+      { name: 'In flight', number: true, cell: (row) => row.topic && (row.via ? count(row.in_flight) : `${row.in_flight} of ${row.ready}`) },
       { name: 'Through', small: true, cell: (row) => nodeLink(data, row.at, row.node) },
       { name: 'Wire', small: true, cell: (row) => h('span.soft', wire(row)) },
       { name: 'Program', small: true, cell: (row) => h('span.soft', row.agent) },

@@ -18,8 +18,7 @@ const behind = (data) =>
 
 /** The few numbers that say how the whole mesh goes. */
 export function totals(data) {
-  // Earlier releases do not tell the backlog from the dead letters.
-  const { sums, backlog = sums, nodes, topics, who } = data
+  const { sums, backlog, nodes, topics, who } = data
   const dead = sums.waiting - backlog.waiting
   // What waits for a first channel lies in the topic itself.
   const oldest = topics
@@ -52,7 +51,7 @@ export const overview = {
   ask: () => ({ rows: 5, sort: 'both' }),
 
   draw(data, state, set) {
-    const { sums, backlog = sums, nodes, topics, who } = data
+    const { sums, backlog, nodes, topics, who } = data
     const busy = topics.toSorted((one, other) => other.published_per_s - one.published_per_s).slice(0, 5)
     return [
       heading('Overview', who.team && h('p.soft', `the queues of ${who.name || 'your token'}`), ranges(state, set), wallButton([])),
@@ -106,7 +105,7 @@ export const overview = {
   },
 }
 
-/** The share of a node's file system that is in use, as `df` counts it. Earlier releases do not tell. */
+/** The share of a node's file system that is in use, as `df` counts it. `null` if it is not known. */
 export const full = ({ figures: { used_bytes: used, free_bytes: free } }) => (free == null || used == null ? null : used / Math.max(1, used + free))
 
 const looks = { unsettled: ['', 'Unsettled'], pending: ['warn', 'Pending'], unknown: ['warn', 'Unknown'], fails: ['bad', 'Fails'] }

@@ -40,7 +40,7 @@ export const wall = {
     const isShown = ({ at: [, topic, channel] }) => queues.length === 0 || queues.some((queue) => [topic, `${topic}/${channel}`].includes(queue) || (!channel && queue.startsWith(`${topic}/`)))
     const found = data.findings.filter((one) => (one.at[0] === 'mesh' ? !TOLD.includes(one.kind) : isShown(one)))
     const shown = queues.slice(0, TILES_MAX)
-    const missing = data.tiles?.lacks_nodes === false ? shown.filter((queue) => !data.tiles.queues[queue]) : []
+    const missing = data.tiles ? shown.filter((queue) => !data.tiles.queues[queue]) : []
     const troubles = [
       ...hostStory(mesh),
       ...found.map(({ gravity, what, says }) => ({ look: gravity, text: `${what} ${says.split(/(?<=\.) /)[0]}` })),
@@ -81,11 +81,10 @@ function today(queue, { counts }, day) {
 }
 
 function tile(queue, data, found) {
-  // Behind a proxy, a node of an earlier release may have answered.
-  const { queues = {}, since_ms: day, counted_from_ms: from = Infinity, lacks_nodes: lacksNodes = true } = data.tiles ?? {}
+  const { queues = {}, since_ms: day, counted_from_ms: from = Infinity } = data.tiles ?? {}
   const own = queues[queue]
   const [topic, channel] = queue.split('/')
-  if (!own) return h('section.tile', { key: queue }, h('h2', queue), h('p.absent', lacksNodes ? 'Not known before all nodes are upgraded.' : 'No node that responds has this.'))
+  if (!own) return h('section.tile', { key: queue }, h('h2', queue), h('p.absent', 'No node that responds has this.'))
 
   const atLeast = (isPart, text) => (isPart && text !== '–' ? `≥ ${text}` : text)
   const isPart = from > day
@@ -98,21 +97,20 @@ function tile(queue, data, found) {
     h(
       'dl',
       figure(isPart ? 'today, partial' : 'today', atLeast(isPart, exactly(today(queue, own, day))), 'today'),
-      figure(channel ? 'finished' : 'published', atLeast(lacksNodes || data.chart.lacks_rates, rateSum(data, own.per_s))),
-      figure('waiting', atLeast(lacksNodes || data.chart.lacks_counts, count(own.waiting)), look),
+      figure(channel ? 'finished' : 'published', atLeast(data.chart.lacks_rates, rateSum(data, own.per_s))),
+      figure('waiting', atLeast(data.chart.lacks_counts, count(own.waiting)), look),
     ),
-    wideChart(own.rates, channel ? 'out' : 'in', lacksNodes ? { ...data.chart, whole_from_ms: Infinity } : data.chart),
+    wideChart(own.rates, channel ? 'out' : 'in', data.chart),
   )
 }
 
-const foot = ({ host, who, now_ms: now, chart, tiles }, left, hasMap, ignored) =>
+const foot = ({ host, who, now_ms: now, chart }, left, hasMap, ignored) =>
   h(
     'footer',
     [
       `As ${host} sees it at ${clock(now)}`,
       `charts: ${RANGES[chart.range]}`,
       ignored.length > 0 && `not understood: ${ignored.join(', ')}. Write show=TOPIC,TOPIC/CHANNEL, map, and range=10m, 1h or 1d`,
-      tiles?.lacks_nodes && 'nodes before 0.7.0 are left out',
       left > 0 && `${count(left)} more queues do not fit`,
       hasMap && who.team && 'the map needs a token with the scope read',
       who.known && !(who.reads_only && hasKeptToken()) && 'signed in for 12 hours at most: sign in from this tab with a read-only token to stay',
