@@ -10,7 +10,7 @@ use bruit_client::{
 use bruit_config::Config;
 use bruit_env::real;
 use bruit_fetch::{Bounds, HttpClient};
-use bruit_http::{guard::REVOKED, refusal::TypedError, reply::ApiError};
+use bruit_http::{guard::REVOKED, reply::ApiError};
 use bruit_node::Embedded;
 use bruit_queues::Error;
 use bruit_wire::{
@@ -216,7 +216,7 @@ fn the_fixed_sentences_mean_what_their_errors_do() {
     ];
     for (error, code) in errors {
         assert_eq!(Refusal::of_sentence(&error.why(), Code::Other).code, code, "{error:?}");
-        assert_eq!(TypedError::from(error).refusal.code, code);
+        assert_eq!(error.refusal.code, code);
     }
     assert_eq!(Refusal::of_sentence(REVOKED, Code::Other).code, Code::Unauthorized);
 

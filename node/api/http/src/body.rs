@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::reply::ApiError;
+use super::reply::{ApiError, TOO_BUSY};
 
 /// A body that does not grow for this long is given up.
 const STALL_MAX: Duration = Duration::from_secs(10);
@@ -42,8 +42,6 @@ impl Deref for Received {
 }
 
 const TOO_SLOW: ApiError = ApiError::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT");
-/// Other bodies use up the budget.
-const NO_ROOM: ApiError = ApiError::unavailable("TOO_BUSY");
 
 impl Bodies {
     /// Create a budget with room for at least one of the largest bodies that `limits` allow.
@@ -53,15 +51,15 @@ impl Bodies {
     }
 
     /// Read a body of up to `limit` bytes. A declared length over the limit is refused before anything is read.
-    /// `too_big` is the endpoint's code for that refusal.
+    /// `too_big` is the endpoint's error for that.
     pub async fn take(
         &self,
         headers: &HeaderMap,
         mut body: Body,
         limit: usize,
-        too_big: &'static str,
+        too_big: &ApiError,
     ) -> Result<Received, ApiError> {
-        let refusal = || ApiError::too_large(too_big).because(format!("the body may have {limit} bytes"));
+        let refusal = || too_big.clone().because(format!("the body may have {limit} bytes"));
         if declared_length(headers).is_some_and(|length| length > limit as u64) {
             return Err(refusal());
         }
@@ -93,8 +91,8 @@ impl Bodies {
     }
 
     fn reserve(&self, len: usize) -> Result<OwnedSemaphorePermit, ApiError> {
-        let len = u32::try_from(len).map_err(|_| NO_ROOM)?;
-        Arc::clone(&self.room).try_acquire_many_owned(len).map_err(|_| NO_ROOM)
+        let len = u32::try_from(len).map_err(|_| TOO_BUSY)?;
+        Arc::clone(&self.room).try_acquire_many_owned(len).map_err(|_| TOO_BUSY)
     }
 }
 
@@ -138,6 +136,8 @@ mod tests {
 
     use super::*;
 
+    static BIG: ApiError = ApiError::too_large("BIG");
+
     /// A body of these pieces, which then ends, or stays open if the flag is set.
     struct Pieces(Vec<&'static [u8]>, bool);
 
@@ -158,7 +158,7 @@ mod tests {
     }
 
     async fn take(bodies: &Bodies, pieces: Pieces, limit: usize) -> Result<Vec<u8>, ApiError> {
-        bodies.take(&HeaderMap::new(), Body::new(pieces), limit, "BIG").await.map(|body| body.to_vec())
+        bodies.take(&HeaderMap::new(), Body::new(pieces), limit, &BIG).await.map(|body| body.to_vec())
     }
 
     #[tokio::test]
@@ -166,10 +166,7 @@ mod tests {
         let bodies = Bodies::new(&Limits::default());
         let pieces = || Pieces(vec![b"ab", b"", b"cd", b"e", b"fg"], false);
         assert_eq!(take(&bodies, pieces(), 7).await.as_deref(), Ok(&b"abcdefg"[..]));
-        assert_eq!(
-            take(&bodies, pieces(), 6).await,
-            Err(ApiError::too_large("BIG").because("the body may have 6 bytes"))
-        );
+        assert_eq!(take(&bodies, pieces(), 6).await, Err(BIG.clone().because("the body may have 6 bytes")));
         assert_eq!(take(&bodies, Pieces(vec![], false), 4).await.as_deref(), Ok(&b""[..]));
     }
 
@@ -178,8 +175,8 @@ mod tests {
         let headers = HeaderMap::from_iter([(CONTENT_LENGTH, "6".parse().unwrap())]);
         let never = Body::new(Pieces(vec![], true));
         assert_eq!(
-            Bodies::new(&Limits::default()).take(&headers, never, 5, "BIG").await.err(),
-            Some(ApiError::too_large("BIG").because("the body may have 5 bytes"))
+            Bodies::new(&Limits::default()).take(&headers, never, 5, &BIG).await.err(),
+            Some(BIG.clone().because("the body may have 5 bytes"))
         );
     }
 
@@ -209,15 +206,15 @@ mod tests {
         }
 
         let trickle = Body::new(Trickle(Box::pin(tokio::time::sleep(Duration::ZERO))));
-        let taken = Bodies::new(&Limits::default()).take(&HeaderMap::new(), trickle, 1000, "BIG").await;
+        let taken = Bodies::new(&Limits::default()).take(&HeaderMap::new(), trickle, 1000, &BIG).await;
         assert_eq!(taken.err(), Some(TOO_SLOW));
     }
 
     #[tokio::test]
     async fn the_budget_is_shared_and_given_back() {
         let bodies = Bodies { room: Arc::new(Semaphore::new(4)) };
-        let held = bodies.take(&HeaderMap::new(), Body::from("abc"), 10, "BIG").await.unwrap();
-        assert_eq!(take(&bodies, Pieces(vec![b"de"], false), 10).await, Err(NO_ROOM));
+        let held = bodies.take(&HeaderMap::new(), Body::from("abc"), 10, &BIG).await.unwrap();
+        assert_eq!(take(&bodies, Pieces(vec![b"de"], false), 10).await, Err(TOO_BUSY));
         drop(held);
         assert_eq!(take(&bodies, Pieces(vec![b"de"], false), 10).await.as_deref(), Ok(&b"de"[..]));
     }

@@ -15,7 +15,7 @@ use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
-use super::reply::ApiError;
+use super::reply::{ApiError, TOO_BUSY};
 
 /// An answer of up to this many bytes fits the buffer of its connection, and needs no budget.
 const SMALL: usize = 64 * 1024;
@@ -83,7 +83,7 @@ impl Expensive {
         }
         if self.unread.load(Relaxed) >= self.unread_max {
             let hint = "other clients have yet to read large responses: try again, or ask for less";
-            return ApiError::unavailable("TOO_BUSY").because(hint).into_response();
+            return TOO_BUSY.because(hint).into_response();
         }
 
         self.unread.fetch_add(held, Relaxed);

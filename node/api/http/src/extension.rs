@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::{extract::Request, response::Response};
 use bruit_env::BoxFut;
 
-use crate::refusal::TypedError;
+use crate::reply::ApiError;
 
 /// Another API on the node's HTTP ports. It is offered the requests that match no endpoint.
 pub trait Extension: Send + Sync {
@@ -16,7 +16,7 @@ pub trait Extension: Send + Sync {
     fn answer(self: Arc<Self>, request: Request) -> BoxFut<'static, Response>;
 
     /// Put the refusal of a request that it has claimed into its own form.
-    fn refuse(&self, request: &Request, refusal: TypedError) -> Response;
+    fn refuse(&self, request: &Request, refusal: ApiError) -> Response;
 }
 
 /// Marks a request that came from another node.

@@ -20,7 +20,7 @@ use crate::{
     guard::Guard,
     header_text::header_text,
     query::Query,
-    reply::ApiError,
+    reply::{ApiError, BODY_TOO_BIG},
     serve::{has_tls, scheme},
 };
 
@@ -68,7 +68,7 @@ impl Front {
     /// # Errors
     /// It is too large or too slow, or there is no room for it now.
     pub async fn body(&self, request: &Parts, body: Body, limit: usize) -> Result<Received, ApiError> {
-        self.bodies.take(&request.headers, body, limit, "BODY_TOO_BIG").await
+        self.bodies.take(&request.headers, body, limit, &BODY_TOO_BIG).await
     }
 
     /// An answer that counts against `--max-waiting-output` until its client has read it.

@@ -8,7 +8,7 @@ use bruit_layers::Layered;
 use bruit_wire::{refusal::Code, trust::ClientAddress};
 use http::{Extensions, StatusCode};
 
-use crate::{refusal::TypedError, reply::ApiError};
+use crate::reply::ApiError;
 
 /// Whether a path is for supervisors and load balancers, which call from other hosts and show no token.
 pub fn is_probe(path: &str) -> bool {
@@ -30,11 +30,11 @@ pub fn admits(gate: &Gate, request: &Extensions) -> bool {
 ///
 /// # Errors
 /// The answer to send instead.
-pub fn check(gate: &Gate, request: &Extensions) -> Result<(), TypedError> {
+pub fn check(gate: &Gate, request: &Extensions) -> Result<(), ApiError> {
     if admits(gate, request) { Ok(()) } else { Err(refuse(gate, client(request))) }
 }
 
 /// The answer of a server without tokens to a client that it does not trust.
-pub fn refuse(gate: &Gate, client: ClientAddress) -> TypedError {
-    ApiError::sentence(StatusCode::FORBIDDEN, gate.refuse(client)).typed(Code::Untrusted)
+pub fn refuse(gate: &Gate, client: ClientAddress) -> ApiError {
+    ApiError::sentence(StatusCode::FORBIDDEN, gate.refuse(client)).with_code(Code::Untrusted)
 }

@@ -14,6 +14,7 @@ use bruit_config::Config;
 use bruit_env::{BoxFut, Ends, Env};
 use bruit_layers::Layered;
 use bruit_wire::auth::Grant;
+use bruit_wire::refusal::Code;
 use http::{
     StatusCode,
     header::{AUTHORIZATION, USER_AGENT},
@@ -208,9 +209,9 @@ impl Guard {
                 Err(UNAUTHORIZED
                     .because(decision.refusal().unwrap_or_else(|| auth::UNKNOWN_TOKEN.to_owned())))
             }
-            Err(Undecided) => {
-                Err(ApiError::unavailable("AUTH_FAILED").because(self.auth.why_undecided(secret)))
-            }
+            Err(Undecided) => Err(ApiError::unavailable("AUTH_FAILED")
+                .with_code(Code::AuthUnavailable)
+                .because(self.auth.why_undecided(secret))),
         }
     }
 

@@ -23,7 +23,6 @@ pub mod own;
 pub mod page;
 pub mod publish_check;
 pub mod query;
-pub mod refusal;
 pub mod reply;
 pub mod rights;
 pub mod serve;

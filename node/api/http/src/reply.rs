@@ -33,35 +33,75 @@ pub const CHANNEL_NOT_FOUND: ApiError = ApiError::absent("CHANNEL_NOT_FOUND");
 pub(crate) const TOO_MANY_CONNECTIONS: ApiError = ApiError::new(
     StatusCode::SERVICE_UNAVAILABLE,
     "there are too many HTTP connections: try again, or raise --max-http-connections",
-);
+)
+.with_code(Code::Busy);
+pub const TOO_BUSY: ApiError = ApiError::unavailable("TOO_BUSY").with_code(Code::Busy);
+pub const EXITING: ApiError = ApiError::unavailable("EXITING").with_code(Code::Leaving);
+// Statics, so that a request that waits for its body holds only a reference.
+pub static MSG_TOO_BIG: ApiError = ApiError::too_large("MSG_TOO_BIG").with_code(Code::MessageTooLarge);
+pub static BODY_TOO_BIG: ApiError = ApiError::too_large("BODY_TOO_BIG").with_code(Code::BodyTooLarge);
 
 /// What a handler returns.
 pub type Answer = Result<Response, ApiError>;
 
-/// A refusal: a status with one of NSQ's codes or a sentence, sent as `{"message":"CODE"}`.
+/// A refusal. Its body is `{"message":"…"}`, and headers say the rest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {
     pub status: StatusCode,
-    pub code: Cow<'static, str>,
+    /// One of NSQ's codes, or a sentence.
+    pub message: Cow<'static, str>,
     pub hint: Option<String>,
+    /// What programs decide by. Unless more is said, it follows from the status.
+    pub refusal: Refusal,
 }
 
 impl ApiError {
-    pub const fn status(&self) -> StatusCode {
-        self.status
+    pub const fn new(status: StatusCode, message: &'static str) -> Self {
+        Self::of(status, Cow::Borrowed(message))
+    }
+
+    pub const fn sentence(status: StatusCode, why: String) -> Self {
+        Self::of(status, Cow::Owned(why))
+    }
+
+    const fn of(status: StatusCode, message: Cow<'static, str>) -> Self {
+        let refusal = Refusal { code: Code::of_status(status.as_u16()), index: None, limit: None };
+        Self { status, message, hint: None, refusal }
     }
 
     /// What is wrong, for people.
     pub fn why(&self) -> String {
-        self.hint.as_ref().map_or_else(|| self.code.to_string(), |hint| format!("{}: {hint}", self.code))
+        self.hint
+            .as_ref()
+            .map_or_else(|| self.message.to_string(), |hint| format!("{}: {hint}", self.message))
     }
 
-    pub const fn new(status: StatusCode, code: &'static str) -> Self {
-        Self { status, code: Cow::Borrowed(code), hint: None }
+    /// Name a more exact code than that of the status.
+    #[must_use]
+    pub const fn with_code(mut self, code: Code) -> Self {
+        self.refusal.code = code;
+        self
     }
 
-    pub const fn sentence(status: StatusCode, why: String) -> Self {
-        Self { status, code: Cow::Owned(why), hint: None }
+    /// Name the code, the index and the limit.
+    #[must_use]
+    pub fn with_refusal(self, refusal: Refusal) -> Self {
+        Self { refusal, ..self }
+    }
+
+    /// For the error of reading a body: if that was too large, name the limit.
+    #[must_use]
+    pub fn with_body_limit(self, limit: usize) -> Self {
+        match self.status {
+            StatusCode::PAYLOAD_TOO_LARGE => self.with_refusal(Code::BodyTooLarge.with_limit(limit as u64)),
+            _ => self,
+        }
+    }
+
+    /// Blame one message of a batch.
+    #[must_use]
+    pub fn at(self, index: usize) -> Self {
+        Self { refusal: self.refusal.at(index), ..self }
     }
 
     /// Add a sentence that names the limit, the right or the cause behind a code.
@@ -75,39 +115,28 @@ impl ApiError {
     }
 
     /// The request is wrong: 400.
-    pub const fn bad(code: &'static str) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, code)
+    pub const fn bad(message: &'static str) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
     }
 
     /// The request names something that does not exist: 404.
-    pub const fn absent(code: &'static str) -> Self {
-        Self::new(StatusCode::NOT_FOUND, code)
+    pub const fn absent(message: &'static str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, message)
     }
 
     /// The request is too large, or NSQ answers it as if it were: 413.
-    pub const fn too_large(code: &'static str) -> Self {
-        Self::new(StatusCode::PAYLOAD_TOO_LARGE, code)
+    pub const fn too_large(message: &'static str) -> Self {
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, message)
     }
 
     /// The node cannot serve the request now: 503.
-    pub const fn unavailable(code: &'static str) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, code)
+    pub const fn unavailable(message: &'static str) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 
     /// The node failed: 500.
     pub const fn internal() -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL_ERROR")
-    }
-
-    /// The code of an error that was given none. A few fixed ones come through released signatures, and are known by their value.
-    pub(crate) fn own_code(&self) -> Code {
-        if [TOO_MANY_CONNECTIONS, Error::TooManyPulls.into(), Error::AnswersUnread.into()].contains(self) {
-            Code::Busy
-        } else if *self == Refused::Draining.into() {
-            Code::Leaving
-        } else {
-            Code::of_nsq(&self.code).unwrap_or(Code::of_status(self.status.as_u16()))
-        }
     }
 }
 
@@ -115,7 +144,10 @@ impl From<Refused> for ApiError {
     /// The broker refused a change to topics or channels.
     fn from(refused: Refused) -> Self {
         match refused {
-            Refused::Exiting => Self::unavailable("EXITING"),
+            Refused::Exiting => EXITING,
+            Refused::Draining => {
+                Self::sentence(StatusCode::SERVICE_UNAVAILABLE, refused.to_string()).with_code(Code::Leaving)
+            }
             Refused::Reserved => Self::sentence(StatusCode::FORBIDDEN, refused.to_string()),
             Refused::Failed(why) => {
                 tracing::warn!(error = %why, "a change to topics or channels failed");
@@ -134,6 +166,9 @@ impl From<Error> for ApiError {
             Error::NoChannel => CHANNEL_NOT_FOUND,
             Error::NoPolicy => Self::absent("POLICY_NOT_FOUND"),
             Error::InvalidPolicy(_) | Error::PolicyTooLong(_) => Self::invalid(error.to_string()),
+            Error::TooManyPulls | Error::AnswersUnread => {
+                Self::sentence(StatusCode::SERVICE_UNAVAILABLE, error.to_string()).with_code(Code::Busy)
+            }
             Error::Refused(refused) => refused.into(),
             other => Self::sentence(StatusCode::SERVICE_UNAVAILABLE, other.to_string()),
         }
@@ -154,7 +189,7 @@ impl From<MessagesError> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        hinted(with_refusal(message(self.status, &self.code), self.own_code().into()), self.hint)
+        hinted(with_refusal(message(self.status, &self.message), self.refusal), self.hint)
     }
 }
 

@@ -353,7 +353,9 @@ mod tests {
                 let bodies = bodies.clone();
                 Box::pin(async move {
                     let (parts, body) = request.into_parts();
-                    let body = bodies.take(&parts.headers, body, 10, "TOO_BIG").await;
+                    let body = bodies
+                        .take(&parts.headers, body, 10, &crate::reply::ApiError::too_large("TOO_BIG"))
+                        .await;
                     body.map(|body| reply::text(body.len().to_string())).into_response()
                 })
             });

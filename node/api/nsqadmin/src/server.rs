@@ -111,7 +111,7 @@ impl Server {
         if !head.method.is_safe() && !matches!(path, "/ui/login" | "/ui/logout") && !self.is_admin(&head) {
             return reply::message(StatusCode::FORBIDDEN, "FORBIDDEN");
         }
-        match self.bodies.take(&head.headers, body, BODY_MAX, "BODY_TOO_BIG").await {
+        match self.bodies.take(&head.headers, body, BODY_MAX, &reply::BODY_TOO_BIG).await {
             Ok(body) => self.route(&head, path, Bytes::copy_from_slice(&body)).await,
             Err(error) => error.into_response(),
         }

@@ -23,7 +23,6 @@ use bruit_http::{
     body::{Bodies, Received},
     gate,
     origin::{is_beyond_sites, is_of_browser},
-    refusal::TypedError,
     reply::{self, Answer, ApiError},
     sidecar,
 };
@@ -204,7 +203,7 @@ impl Front {
                     PASSED.join(", "),
                     READS.join(", ")
                 ))
-                .typed(Code::NodeRequired)
+                .with_refusal(Code::NodeRequired)
                 .into_response()),
         }
     }
@@ -247,7 +246,7 @@ impl Front {
     async fn pass_on_and_count(&self, request: Parts, body: Body) -> Response {
         let endpoint = PASSED.into_iter().chain(READS).find(|path| *path == request.uri.path());
         let (began, is_json) = (Instant::now(), request.headers.contains_key("x-amz-target"));
-        let answer: Result<_, TypedError> =
+        let answer =
             self.pass_on(request, body).await.map_err(|error| error.with_body_limit(self.settings.body_max));
         let response = match answer {
             Err(error) if endpoint.is_none() => sqs::refusal(&error, is_json),
@@ -279,7 +278,8 @@ impl Front {
         if let Some(buffer) = self.buffer.as_ref().filter(|_| Buffer::takes_request(&request)) {
             return Ok(buffer.publish(request, body).await);
         }
-        let body = self.bodies.take(&request.headers, body, self.settings.body_max, "BODY_TOO_BIG").await?;
+        let body =
+            self.bodies.take(&request.headers, body, self.settings.body_max, &reply::BODY_TOO_BIG).await?;
         let Some(buffer) = &self.buffer else { return self.pass_to_node(request, body).await };
         let change = match is_for_sqs(&request).then(|| buffer.read_sqs(&request, &body)).flatten() {
             Some(Intake::Sends(sends)) => return Ok(buffer.send(sends).await),
@@ -311,9 +311,7 @@ impl Front {
             || request.method == Method::GET
             || is_for_sqs(&request);
         if takes_messages && self.unread.load(Relaxed) >= OUTPUT_MAX {
-            return Err(
-                ApiError::unavailable("TOO_BUSY").because("the application has yet to read large responses")
-            );
+            return Err(reply::TOO_BUSY.because("the application has yet to read large responses"));
         }
 
         let mut passed = http::Request::new(Bytes::from_owner(Sent(body)));

@@ -1,12 +1,12 @@
 //! The sidecar's own refusals, in the shapes that SQS's SDKs parse. Pure.
 
 use axum::response::{IntoResponse, Response};
-use bruit_http::{refusal::TypedError, reply::with_refusal};
+use bruit_http::reply::{ApiError, with_refusal};
 use http::StatusCode;
 use serde_json::json;
 
 /// A request that is not in JSON is in the query protocol, which is answered in XML.
-pub(crate) fn refusal(TypedError { error, refusal }: &TypedError, is_json: bool) -> Response {
+pub(crate) fn refusal(error: &ApiError, is_json: bool) -> Response {
     let (code, fault) = match error.status {
         status if status.is_server_error() => ("ServiceUnavailable", "Receiver"),
         StatusCode::FORBIDDEN => ("AccessDenied", "Sender"),
@@ -22,5 +22,5 @@ pub(crate) fn refusal(TypedError { error, refusal }: &TypedError, is_json: bool)
     };
     let headers =
         [("content-type", content_type.to_owned()), ("x-amzn-query-error", format!("{code};{fault}"))];
-    with_refusal((error.status, headers, body).into_response(), *refusal)
+    with_refusal((error.status, headers, body).into_response(), error.refusal)
 }

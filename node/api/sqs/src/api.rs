@@ -7,10 +7,10 @@ use std::sync::{
 
 use bruit_broker::Refused;
 use bruit_env::exit::Exiting;
-use bruit_http::{front::Front, refusal::TypedError, reply::ApiError};
+use bruit_http::{front::Front, reply::ApiError};
 use bruit_parts::NodeParts;
 use bruit_pull::{Leased, Queue, Receipt};
-use bruit_queues::{PublishError, Queues};
+use bruit_queues::Queues;
 use bruit_wire::refusal::Code;
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -102,15 +102,15 @@ impl Api {
 }
 
 impl From<ApiError> for Error {
-    fn from(refusal: ApiError) -> Self {
-        let kind = match refusal.status() {
+    fn from(error: ApiError) -> Self {
+        let kind = match error.status {
             StatusCode::NOT_FOUND => return Self::no_queue(),
             StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => Kind::InvalidParameterValue,
             StatusCode::UNAUTHORIZED => Kind::InvalidClientTokenId,
             StatusCode::FORBIDDEN => Kind::AccessDenied,
             _ => Kind::ServiceUnavailable,
         };
-        kind.because(refusal.why()).typed(TypedError::from(refusal).refusal)
+        kind.because(error.why()).with_refusal(error.refusal)
     }
 }
 
@@ -126,17 +126,12 @@ impl From<bruit_queues::Error> for Error {
 
 impl From<Refused> for Error {
     fn from(refused: Refused) -> Self {
-        PublishError::from(refused).into()
-    }
-}
-
-impl From<PublishError> for Error {
-    fn from(PublishError { refused, refusal }: PublishError) -> Self {
+        let refusal = refused.refusal();
         let kind = match refusal.code {
-            _ if refused == Refused::Reserved => Kind::AccessDenied,
+            Code::Forbidden => Kind::AccessDenied,
             Code::MessageTooLarge | Code::Invalid => Kind::InvalidParameterValue,
             _ => Kind::ServiceUnavailable,
         };
-        kind.because(refused).typed(refusal)
+        kind.because(refused).with_refusal(refusal)
     }
 }

@@ -12,8 +12,7 @@ use bruit_env::BoxFut;
 use bruit_http::{
     body::Received,
     extension::{Extension, is_from_peer},
-    refusal::TypedError,
-    reply,
+    reply::{self, ApiError},
     serve::claim_place,
 };
 use http::{HeaderMap, HeaderName, Method, StatusCode, header::AUTHORIZATION, request::Parts};
@@ -137,8 +136,8 @@ impl Extension for Api {
         })
     }
 
-    fn refuse(&self, request: &Request, TypedError { error, refusal }: TypedError) -> Response {
-        writer_for(self, request).error(&Error::from(error).typed(refusal))
+    fn refuse(&self, request: &Request, error: ApiError) -> Response {
+        writer_for(self, request).error(&Error::from(error))
     }
 }
 

@@ -122,7 +122,7 @@ impl Error {
         Kind::MissingParameter.because(format_args!("The request must contain the parameter {parameter}."))
     }
 
-    pub(crate) fn typed(self, refusal: impl Into<Refusal>) -> Self {
+    pub(crate) fn with_refusal(self, refusal: impl Into<Refusal>) -> Self {
         Self { refusal: Some(refusal.into()), ..self }
     }
 

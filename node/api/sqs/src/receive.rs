@@ -93,7 +93,7 @@ pub(crate) async fn receive(call: Call) -> Answer {
         None => tokio::select! {
             biased;
             taken = receive.take() => taken?,
-            () = revoked => return Err(Kind::AccessDenied.because(REVOKED).typed(Code::Unauthorized)),
+            () = revoked => return Err(Kind::AccessDenied.because(REVOKED).with_refusal(Code::Unauthorized)),
         },
     };
     let messages = leased.iter().filter_map(|leased| receive.message(leased)).collect();

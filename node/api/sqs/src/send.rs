@@ -170,7 +170,7 @@ impl<'a> Rules<'a> {
             );
             return Err(Kind::BatchRequestTooLong
                 .because(why)
-                .typed(Code::BodyTooLarge.with_limit(MESSAGE_MAX as u64)));
+                .with_refusal(Code::BodyTooLarge.with_limit(MESSAGE_MAX as u64)));
         }
         Ok(entries)
     }
@@ -183,7 +183,7 @@ impl<'a> Rules<'a> {
         required(&request.message_group_id, "MessageGroupId")?;
         if request.message_deduplication_id.is_none() && !self.options.dedupes_by_content {
             let why = "The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly";
-            return Err(Kind::InvalidParameterValue.because(why).typed(Code::DeduplicationIdMissing));
+            return Err(Kind::InvalidParameterValue.because(why).with_refusal(Code::DeduplicationIdMissing));
         }
         Ok(())
     }
@@ -207,7 +207,7 @@ impl<'a> Rules<'a> {
                 self.max_size
             );
             let refusal = Code::MessageTooLarge.with_limit(self.max_size as u64);
-            return Err(Kind::InvalidParameterValue.because(why).typed(refusal));
+            return Err(Kind::InvalidParameterValue.because(why).with_refusal(refusal));
         }
         let trace = content::sent_trace(request.message_system_attributes)?;
         let is_kept =

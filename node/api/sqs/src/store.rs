@@ -77,6 +77,6 @@ async fn publish(api: &Api, name: &QueueName, messages: &[Outgoing], charge: Cha
         false if contents.is_empty() => return Ok(Accepted::default()),
         false => PublishKind::Queue,
     };
-    let stored = publisher.store(topic, kind, contents.iter().copied()).await;
+    let stored = publisher.publish(topic, kind, contents.iter().copied()).await;
     stored.map_err(|refused| api.check_still_there(name).err().unwrap_or_else(|| refused.into()))
 }

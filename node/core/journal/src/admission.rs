@@ -35,18 +35,39 @@ pub enum Refused {
     /// The limit on topics, or on channels of this topic, is reached.
     TooMany(&'static str),
     /// A channel of the topic has as many messages as its policy allows, which says that publishes wait then. This is its name.
-    /// For a quota, and for a channel at a home or behind a route, it is the whole sentence.
+    /// For a quota, it is the whole sentence.
     Full(Arc<str>),
     /// Only the node itself publishes to the events topic.
     Reserved,
     /// The disk failed, with this error. A refused publish is not acknowledged, but its messages may still arrive.
     Failed(Arc<str>),
+    /// What only the check of a publish, a route or a home can say: see [`Self::coded`]. Behind a pointer, since every publish
+    /// returns this type.
+    Coded(Arc<(Refusal, Box<str>)>),
 }
 
 impl Refused {
-    /// Whether a quota or a channel is [full](Self::Full).
-    pub const fn is_full(&self) -> bool {
-        matches!(self, Self::Full(_))
+    /// A refusal with these fields for programs, and this sentence for people.
+    pub fn coded(refusal: Refusal, why: &str) -> Self {
+        Self::Coded(Arc::new((refusal, why.into())))
+    }
+
+    /// What a home has said.
+    pub fn of_home(refusal: Option<Refusal>, why: &str) -> Self {
+        // A client would leave this node, and reach the same home through another.
+        let refusal = refusal.filter(|it| it.code != Code::Leaving);
+        Self::coded(refusal.unwrap_or(Code::Unavailable.into()), why)
+    }
+
+    /// Blame one message of a batch.
+    #[must_use]
+    pub fn at(self, index: usize) -> Self {
+        Self::coded(self.refusal().at(index), &self.to_string())
+    }
+
+    /// Whether a quota or a channel is full, here or at a home.
+    pub fn is_full(&self) -> bool {
+        self.refusal().code == Code::Full
     }
 
     /// What programs are told.
@@ -61,6 +82,7 @@ impl Refused {
             Self::Full(_) => Code::Full.into(),
             Self::Reserved => Code::Forbidden.into(),
             Self::TooMany(_) | Self::Failed(_) => Code::Unavailable.into(),
+            Self::Coded(coded) => coded.0,
         }
     }
 }
@@ -90,6 +112,7 @@ impl fmt::Display for Refused {
                 write!(f, "channel {channel} is full")
             }
             Self::Full(why) | Self::DiskFull(why) | Self::Failed(why) => f.write_str(why),
+            Self::Coded(coded) => f.write_str(&coded.1),
         }
     }
 }

@@ -34,7 +34,6 @@ mod sums;
 mod survey;
 mod unused;
 
-pub use bruit_homes::PublishError;
 pub use bruit_watch::watch::callers::Caller;
 
 pub use self::{

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bruit_broker::{Broker, Charge, Refused};
 use bruit_env::BoxFut;
-use bruit_homes::PublishError;
 use bruit_wire::TopicName;
 use tokio::time::{Instant, timeout_at};
 
@@ -88,19 +87,8 @@ impl<'a> Publisher<'a> {
         kind: PublishKind,
         messages: M,
     ) -> BoxFut<'a, Result<Accepted, Refused>> {
-        let stored = self.store(topic, kind, messages);
-        Box::pin(async { Ok(stored.await?) })
-    }
-
-    /// The same, with the fields of a refusal.
-    pub fn store<'m, M: Iterator<Item = Message<'m>> + Clone>(
-        self,
-        topic: &TopicName,
-        kind: PublishKind,
-        messages: M,
-    ) -> BoxFut<'a, Result<Accepted, PublishError>> {
         let Self { queues, charge, deadline } = self;
-        let begun = deadline.map_err(PublishError::from).and_then(|deadline| {
+        let begun = deadline.and_then(|deadline| {
             Ok((deadline, queues.router.publish_charged(topic, (kind, charge), messages, None)?))
         });
         Box::pin(async move {
@@ -115,7 +103,7 @@ impl<'a> Publisher<'a> {
                 within(deadline, pending.durable(broker), reason).await?
             };
             let outcome = outcome.await;
-            if let Err(PublishError { refused, .. }) = &outcome
+            if let Err(refused) = &outcome
                 && !matches!(refused, Refused::Exiting | Refused::Reserved)
                 && let Some(count) = queues.refusals.due()
             {

@@ -32,7 +32,7 @@ use std::{sync::Arc, time::Duration};
 use bruit_broker::{Admit, Broker, Charge, Numbered, Refused, Signal, Staging, TARGETS_MAX, Ticket, Topic};
 use bruit_cluster::MeshHandle;
 use bruit_env::Env;
-use bruit_homes::{Batch, Forwarded, Homes, Mode, Place, PublishError, Sequence, Stored};
+use bruit_homes::{Batch, Forwarded, Homes, Mode, Place, Sequence, Stored};
 use bruit_wire::{TopicName, nsq::Content};
 
 use self::{
@@ -172,7 +172,7 @@ impl PublishRouter {
         (kind, charge): (PublishKind, Charge),
         messages: impl Iterator<Item = Message<'m>> + Clone,
         pipeline: Option<&mut Pipeline>,
-    ) -> Result<Pending, PublishError> {
+    ) -> Result<Pending, Refused> {
         // Before any policy is read: the timestamp has to tell later which routes the publish may have missed.
         let timestamp = self.broker.clock().timestamp();
         if charge == Charge::Publish {
@@ -211,7 +211,7 @@ impl PublishRouter {
         messages: &[Message<'_>],
         timestamp: i64,
         pipeline: Option<&mut Pipeline>,
-    ) -> Result<Pending, PublishError> {
+    ) -> Result<Pending, Refused> {
         let origins = self.mark_origins(own.name(), messages);
         let marked = origins.as_ref().map(|origins| origins.on(messages));
         let messages = marked.as_deref().unwrap_or(messages);
@@ -240,7 +240,7 @@ impl PublishRouter {
         all: &[Message<'_>],
         context: Context<'_>,
         pending: &mut Pending,
-    ) -> Result<(), PublishError> {
+    ) -> Result<(), Refused> {
         let messages = part.indexes.iter().map(|index| all[*index]);
         let context = Context { charge: part.charge, ..context };
         let own_places = pending.published.places.len();
@@ -342,14 +342,14 @@ impl Pipeline {
 
 impl Pending {
     /// Wait until the messages are as durable as their topics promise.
-    pub(crate) async fn durable(self, broker: &Broker) -> Result<Accepted, PublishError> {
+    pub(crate) async fn durable(self, broker: &Broker) -> Result<Accepted, Refused> {
         let Self { tickets, forwarded, mut published } = self;
         for ticket in tickets {
             broker.settled(ticket).await?;
             published.note_copies(broker.commits().too_few_copies(ticket));
         }
         if let Some((response, _)) = forwarded {
-            let stored = response.typed().await?;
+            let stored = response.await?;
             published.places.extend(stored.places);
             published.note_copies(stored.too_few_copies);
         }

@@ -19,7 +19,6 @@ use bruit_http::{
     origin::Origins,
     page::protect,
     query::Query,
-    refusal::TypedError,
     reply::{self, ApiError},
     rights::Right,
     serve::claim_place,
@@ -194,7 +193,7 @@ impl App {
     }
 
     /// Without tokens, the address decides. With them, the guard does, since it depends on what is asked for.
-    fn refusal_of_stranger(&self, request: &Request) -> Option<TypedError> {
+    fn refusal_of_stranger(&self, request: &Request) -> Option<ApiError> {
         match self.state.front.guard() {
             Some(_) => None,
             None => gate::check(&self.state.gate, request.extensions()).err(),
@@ -327,7 +326,7 @@ fn is_of_client(request: &Request) -> bool {
 }
 
 /// Refuse a request in the form of the API that it is for.
-fn refuse(extension: Option<&Arc<dyn Extension>>, request: &Request, refusal: TypedError) -> Response {
+fn refuse(extension: Option<&Arc<dyn Extension>>, request: &Request, refusal: ApiError) -> Response {
     match extension {
         Some(extension) => extension.refuse(request, refusal),
         None => refusal.into_response(),

@@ -50,15 +50,15 @@ impl Call {
         self.state
     }
 
-    /// Read the body. One of more than `limit` bytes is refused with the code `too_big`.
-    pub(super) async fn body(&self, limit: usize, too_big: &'static str) -> Result<Received, ApiError> {
+    /// Read the body. One of more than `limit` bytes is refused with `too_big`.
+    pub(super) async fn body(&self, limit: usize, too_big: &ApiError) -> Result<Received, ApiError> {
         let body = mem::take(&mut *self.body.lock());
         self.state.front.bodies.take(&self.request.headers, body, limit, too_big).await
     }
 
     /// Check that there is no body. It might hold parameters, such as `dry=true`, which would be ignored.
     pub(super) async fn refuse_body(&self) -> Result<(), ApiError> {
-        let body = self.body(STRAY_BODY_MAX, "BODY_TOO_BIG").await?;
+        let body = self.body(STRAY_BODY_MAX, &reply::BODY_TOO_BIG).await?;
         // Some clients cannot send an empty body.
         match [&b""[..], b"{}", b"null"].contains(&body.trim_ascii()) {
             true => Ok(()),

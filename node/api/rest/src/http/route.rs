@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use axum::response::{IntoResponse, Response};
 use bruit_env::BoxFut;
-use bruit_http::{own::Own, reply::ApiError, rights::Right};
+use bruit_http::{
+    own::Own,
+    reply::{self, ApiError},
+    rights::Right,
+};
 use futures_util::FutureExt;
 use http::{Method, StatusCode, request::Parts};
 
@@ -221,7 +225,7 @@ impl Route {
     /// Check that a body which is not read holds no parameter. Return a hint if there is one.
     pub(super) async fn check_body(&self, call: &Call) -> Result<Option<String>, ApiError> {
         let limit = call.state.config.limits.max_body_size.max(STRAY_BODY_MAX);
-        let body = match call.body(limit, "BODY_TOO_BIG").await {
+        let body = match call.body(limit, &reply::BODY_TOO_BIG).await {
             // Nobody writes parameters of that size.
             Err(error) if error.status == StatusCode::PAYLOAD_TOO_LARGE => {
                 return Ok(Some(parameters::BODY_IGNORED.to_owned()));

@@ -104,9 +104,9 @@ impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let error = match &self {
             Self::Forbidden(why) => ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why.clone()),
-            Self::TooLarge(why, _) => ApiError::too_large("MSG_TOO_BIG").because(why.clone()),
+            Self::TooLarge(why, _) => reply::MSG_TOO_BIG.clone().because(why.clone()),
             other => ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, other.to_string()),
         };
-        error.typed(self.fields()).into_response()
+        error.with_refusal(self.fields()).into_response()
     }
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::{
-    Buffer,
+    Buffer, Cause,
     batch::SEND,
     http::as_buffered,
     sqs_batch::{self, NO_QUEUE, StoredSend},
@@ -53,7 +53,7 @@ impl Buffer {
 
     /// Whether earlier sends wait for their queue, and a node says now that it is missing. The sender may just have created it.
     async fn lacks_queue(&self, topic: &TopicName, queue: &str) -> bool {
-        if !self.recent_hold(topic).is_some_and(|hold| hold.message.starts_with(NO_QUEUE)) {
+        if !self.recent_hold(topic).is_some_and(|hold| hold.cause == Cause::NoQueue) {
             return false;
         }
         let request = sqs_batch::request("GetQueueUrl", &json!({ "QueueName": queue }));

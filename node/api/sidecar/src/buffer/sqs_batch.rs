@@ -111,7 +111,8 @@ impl Entries {
             return Some(Verdict::Rejected { index, why: why.to_owned() });
         }
         let code = response::sqs_code(answer)?;
-        Some(Verdict::Held(Hold::new(Cause::of(refusal.code), &format_args!("{code}: {why}"))))
+        let cause = if code == NO_QUEUE { Cause::NoQueue } else { Cause::of(refusal.code) };
+        Some(Verdict::Held(Hold::new(cause, &format_args!("{code}: {why}"))))
     }
 
     fn verdict_on_each(&self, successful: &[Value], failed: &[Value]) -> Option<Verdict> {

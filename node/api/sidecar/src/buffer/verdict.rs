@@ -33,6 +33,9 @@ pub enum Cause {
     Full,
     /// The buffer's own disk fails.
     Disk,
+    /// The queue of an SQS send does not exist. It is shown as any other refusal.
+    #[serde(rename = "other")]
+    NoQueue,
     /// Any other refusal, such as for a home that is away.
     Other,
 }
@@ -76,7 +79,7 @@ impl Cause {
             Self::Permission => "permission",
             Self::Full => "full",
             Self::Disk => "disk",
-            Self::Other => "other",
+            Self::NoQueue | Self::Other => "other",
         }
     }
 

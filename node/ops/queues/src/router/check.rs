@@ -8,7 +8,6 @@
 //! a [`Code`] and a sentence, which each protocol translates, so it needs no variant of the released `Refused`.
 
 use bruit_broker::{Admit, Broker, Charge, Refused};
-use bruit_homes::PublishError;
 use bruit_wire::{TopicName, nsq::Content, refusal::Code};
 
 use super::PublishRouter;
@@ -51,14 +50,14 @@ impl PublishCheck<'_> {
 
     /// # Errors
     /// A message breaks a rule. The error has the index of the first.
-    pub fn messages<'m>(&self, contents: impl Iterator<Item = Content<'m>>) -> Result<(), PublishError> {
+    pub fn messages<'m>(&self, contents: impl Iterator<Item = Content<'m>>) -> Result<(), Refused> {
         if !self.has_rules() {
             return Ok(());
         }
         for (index, Content { headers, body }) in contents.enumerate() {
             if let Some(limit) = self.size.filter(|it| headers.as_bytes().len() + body.len() > it.bytes) {
                 let refusal = Code::MessageTooLarge.with_limit(limit.bytes as u64).at(index);
-                return Err(PublishError::new(refusal, &(limit.sentence)(limit.bytes)));
+                return Err(Refused::coded(refusal, &(limit.sentence)(limit.bytes)));
             }
         }
         Ok(())

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bruit_broker::{Admit, Broker, Charge, Policies, Reached, Refused, TARGETS_MAX, TooWide, millis};
 use bruit_cluster::MeshHandle;
-use bruit_homes::{Mode, PublishError};
+use bruit_homes::Mode;
 use bruit_wire::{TopicName, human::grouped, refusal::Code};
 
 use super::{Destination, Message, PublishKind, PublishRouter};
@@ -55,7 +55,7 @@ impl PublishRouter {
         kind: PublishKind,
         charge: Charge,
         messages: &[Message<'_>],
-    ) -> Result<Plan, PublishError> {
+    ) -> Result<Plan, Refused> {
         let policies = self.broker.policies();
         let source = own.name().clone();
         if let Destination::Here(topic) = &own {
@@ -96,9 +96,11 @@ impl PublishRouter {
         // Messages that are only moved were acknowledged long ago.
         for part in parts.iter().filter(|part| part.role == Role::Target && charge == Charge::Publish) {
             let contents = part.indexes.iter().map(|index| messages[*index].0);
-            self.check(part.destination.name()).messages(contents).map_err(|mut why| {
-                why.refusal.index = why.refusal.index.map(|at| part.indexes[at]);
-                part.explain(why)
+            self.check(part.destination.name()).messages(contents).map_err(|why| {
+                match why.refusal().index {
+                    Some(at) => part.explain(why.at(part.indexes[at])),
+                    None => part.explain(why),
+                }
             })?;
         }
         self.check_room(&parts, messages, Admit::Client)?;
@@ -114,7 +116,7 @@ impl PublishRouter {
         parts: &[Part],
         messages: &[Message<'_>],
         admit: Admit,
-    ) -> Result<(), PublishError> {
+    ) -> Result<(), Refused> {
         let longest = messages.iter().map(|(_, delay)| millis(*delay)).max().unwrap_or(0);
         parts.iter().filter(|part| !part.has_home()).try_for_each(|part| {
             self.check(part.destination.name())
@@ -129,7 +131,7 @@ impl PublishRouter {
         policies: &'a Policies,
         source: &'a TopicName,
         messages: &[Message<'_>],
-    ) -> Result<Vec<Reached<'a>>, PublishError> {
+    ) -> Result<Vec<Reached<'a>>, Refused> {
         let contents = messages.iter().map(|(content, _)| *content);
         let is_storing = |topic: &TopicName| stores(&self.broker, &self.mesh, policies, topic);
         policies.route_within(source, contents, is_storing, self.max_routed).map_err(|too_wide| {
@@ -145,7 +147,7 @@ impl PublishRouter {
             let advice = "publish less at once, or use channels to fan out";
             let why =
                 format!("the routes of {source} would copy this publish to more than {limit}: {advice}");
-            PublishError::new(refusal, &why)
+            Refused::coded(refusal, &why)
         })
     }
 
@@ -154,9 +156,8 @@ impl PublishRouter {
         target: &TopicName,
         indexes: Vec<usize>,
         all: &[Message<'_>],
-    ) -> Result<Part, PublishError> {
-        let destination =
-            self.destination(target, Charge::Exempt).map_err(|why| in_target(target, why.into()))?;
+    ) -> Result<Part, Refused> {
+        let destination = self.destination(target, Charge::Exempt).map_err(|why| in_target(target, why))?;
         Ok(Part::new(destination, Role::Target, indexes, all))
     }
 
@@ -189,8 +190,7 @@ impl Part {
     }
 
     /// The error for the publisher if the topic refuses this part.
-    pub(super) fn explain(&self, why: impl Into<PublishError>) -> PublishError {
-        let why = why.into();
+    pub(super) fn explain(&self, why: Refused) -> Refused {
         if self.role == Role::Target { in_target(self.destination.name(), why) } else { why }
     }
 }
@@ -212,9 +212,9 @@ pub(super) fn unrouted(reached: &[Reached<'_>]) -> Vec<usize> {
 }
 
 /// The publisher may never have heard of the topic that refuses.
-fn in_target(target: &TopicName, why: PublishError) -> PublishError {
-    match why.refused {
+fn in_target(target: &TopicName, why: Refused) -> Refused {
+    match why {
         Refused::Exiting | Refused::Draining => why,
-        _ => PublishError::new(why.refusal, &format!("{why}, in the topic {target} to which a route leads")),
+        _ => Refused::coded(why.refusal(), &format!("{why}, in the topic {target} to which a route leads")),
     }
 }

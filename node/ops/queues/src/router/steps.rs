@@ -9,7 +9,7 @@
 use std::{iter, sync::Arc};
 
 use bruit_broker::{Admit, Refused};
-use bruit_homes::{Forwarded, Mode, PublishError, Sequence, Stored};
+use bruit_homes::{Forwarded, Mode, Sequence, Stored};
 use tokio::sync::watch;
 
 use super::{
@@ -76,7 +76,7 @@ impl PublishRouter {
         messages: &[Message<'_>],
         admit: Admit,
         mut in_line: InLine,
-    ) -> Result<Accepted, PublishError> {
+    ) -> Result<Accepted, Refused> {
         let (homed, local): (Vec<&Part>, Vec<&Part>) = parts.iter().partition(|part| part.has_home());
         let context = || Context::new(self.broker.clock().timestamp(), admit, None);
 
@@ -111,7 +111,7 @@ impl PublishRouter {
     }
 
     /// Wait for the homes, which were each `sent` one of the `parts`.
-    async fn responses(&self, parts: &[&Part], sent: Vec<Pending>) -> Result<Accepted, PublishError> {
+    async fn responses(&self, parts: &[&Part], sent: Vec<Pending>) -> Result<Accepted, Refused> {
         debug_assert_eq!(parts.len(), sent.len());
         let mut all = Accepted::default();
         for (part, pending) in parts.iter().zip(sent) {

@@ -6,8 +6,7 @@ use bruit_access::message_headers::{
 };
 use bruit_http::{
     local::Checked,
-    refusal::TypedError,
-    reply::{self, ApiError},
+    reply::{self, Answer, ApiError},
 };
 use bruit_queues::{PublishKind, SizeLimit};
 use bruit_wire::{
@@ -17,10 +16,10 @@ use bruit_wire::{
 use http::HeaderName;
 use serde::Serialize;
 
-use super::publish::{
-    Published, answer, due, key_hint, schedule, status_of, unforged, with_headers_may_have,
-};
+use super::publish::{Published, answer, due, key_hint, refusal, schedule, unforged, with_headers_may_have};
 use crate::http::call::Call;
+
+static TOO_MANY: ApiError = ApiError::too_large("the body is beyond --max-body-size: send fewer messages");
 
 const TRACE: &str = "traceparent";
 /// The field in which a message names its time.
@@ -32,11 +31,10 @@ struct Response {
 }
 
 /// `POST /publish/batch?topic=`
-pub(crate) async fn publish(call: Call) -> Result<axum::response::Response, TypedError> {
+pub(crate) async fn publish(call: Call) -> Answer {
     let (state, limits) = (&call.state, &call.state.config.limits);
     let topic: TopicName = call.query.name("topic")?;
-    let body =
-        call.body(limits.max_body_size, "the body is beyond --max-body-size: send fewer messages").await;
+    let body = call.body(limits.max_body_size, &TOO_MANY).await;
     let body = body.map_err(|error| error.with_body_limit(limits.max_body_size))?;
 
     // A search is enough here, since a false match only waits in vain.
@@ -47,7 +45,8 @@ pub(crate) async fn publish(call: Call) -> Result<axum::response::Response, Type
     // Only then is the body decoded, so that no second copy of it waits outside the budget for bodies.
     let publisher = state.front.queues.publisher(&topic).await;
     let mut entries = batch::parse(&body).map_err(|why| {
-        ApiError::invalid(why).typed(Refusal { index: batch::first_invalid(&body), ..Code::Invalid.into() })
+        ApiError::invalid(why)
+            .with_refusal(Refusal { index: batch::first_invalid(&body), ..Code::Invalid.into() })
     })?;
     let now_ms = state.broker.clock().mesh_ms().0;
     let count = entries.len();
@@ -62,7 +61,7 @@ pub(crate) async fn publish(call: Call) -> Result<axum::response::Response, Type
     let hint = header_hint(&call).or_else(|| key_hint(state, &topic, entries.first()?.headers.headers()));
     let hint = hint.or_else(|| trace_hint(&call, &entries));
     let durable =
-        publisher.store(&topic, PublishKind::Numbered, entries.iter().map(Entry::content).zip(delays));
+        publisher.publish(&topic, PublishKind::Numbered, entries.iter().map(Entry::content).zip(delays));
     drop(entries);
 
     let outcome = durable.await;
@@ -97,20 +96,18 @@ fn admit<T>(
     call: &Call,
     topic: &TopicName,
     entries: &mut [Entry],
-    when: impl Fn(Option<&str>, Option<&str>) -> Result<T, TypedError>,
-) -> Result<Vec<T>, TypedError> {
+    when: impl Fn(Option<&str>, Option<&str>) -> Result<T, ApiError>,
+) -> Result<Vec<T>, ApiError> {
     let limit = SizeLimit { bytes: call.state.config.limits.max_msg_size, sentence: with_headers_may_have };
     let check = call.state.front.queues.router.check(topic).within(limit);
     let checked = entries.iter_mut().enumerate().map(|(index, entry)| {
         // For people, and for programs behind a proxy that strips the index.
-        let numbered = |TypedError { error, refusal }| {
-            ApiError::sentence(error.status, format!("message {}: {}", index + 1, error.code))
-                .typed(refusal.at(index))
+        let numbered = |error: ApiError| ApiError {
+            message: format!("message {}: {}", index + 1, error.message).into(),
+            ..error.at(index)
         };
         entry.headers = unforged(call, std::mem::take(&mut entry.headers));
-        check.messages(std::iter::once(entry.content())).map_err(|why| {
-            numbered(ApiError::sentence(status_of(why.refusal.code), why.to_string()).typed(why.refusal))
-        })?;
+        check.messages(std::iter::once(entry.content())).map_err(|why| numbered(refusal(why)))?;
         when(entry.delay.as_deref(), entry.at.as_deref()).map_err(numbered)
     });
     checked.collect()

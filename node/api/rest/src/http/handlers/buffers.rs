@@ -42,12 +42,12 @@ pub(crate) async fn report(call: Call) -> Answer {
     let watch = &call.state.watch;
     let invalid = |error| ApiError::invalid(format!("this is no report of a buffer: {error}"));
     if call.is_from_peer() {
-        let body = call.body(QUESTION_MAX, "BODY_TOO_BIG").await?;
+        let body = call.body(QUESTION_MAX, &reply::BODY_TOO_BIG).await?;
         watch.merge_buffers(serde_json::from_slice::<Vec<BufferRow>>(&body).map_err(invalid)?);
         return Ok(reply::empty());
     }
 
-    let body = call.body(REPORT_MAX, "BODY_TOO_BIG").await?;
+    let body = call.body(REPORT_MAX, &reply::BODY_TOO_BIG).await?;
     let Report { run, replaces, name, stopped, mut contents } =
         serde_json::from_slice(&body).map_err(invalid)?;
     let owner = call.grant().map(Owner::of).unwrap_or_default();

@@ -16,18 +16,17 @@ pub(crate) async fn offer(Call { state, .. }: Call) -> Answer {
 
 /// `POST /mesh/keys`: a sealed request, and a sealed answer.
 pub(crate) async fn change(call: Call) -> Answer {
-    let body = call.body(REQUEST_MAX, "BODY_TOO_BIG").await?;
+    let body = call.body(REQUEST_MAX, &reply::BODY_TOO_BIG).await?;
     call.state.mesh.keys_request(&body).await.map(|answer| reply::json(&answer)).map_err(refused)
 }
 
 const fn refused(refusal: Refusal) -> ApiError {
-    let (status, code) = match refusal {
-        Refusal::Malformed => (StatusCode::BAD_REQUEST, "INVALID_REQUEST"),
-        Refusal::Stale => (StatusCode::FORBIDDEN, "CHALLENGE_EXPIRED"),
-        Refusal::WrongSecret => (StatusCode::FORBIDDEN, "WRONG_SECRET"),
-        Refusal::NoSecret => (StatusCode::CONFLICT, "NO_CLUSTER_SECRET"),
-        Refusal::Busy => (StatusCode::SERVICE_UNAVAILABLE, "TOO_BUSY"),
-        Refusal::Exiting => (StatusCode::SERVICE_UNAVAILABLE, "EXITING"),
-    };
-    ApiError::new(status, code)
+    match refusal {
+        Refusal::Malformed => ApiError::new(StatusCode::BAD_REQUEST, "INVALID_REQUEST"),
+        Refusal::Stale => ApiError::new(StatusCode::FORBIDDEN, "CHALLENGE_EXPIRED"),
+        Refusal::WrongSecret => ApiError::new(StatusCode::FORBIDDEN, "WRONG_SECRET"),
+        Refusal::NoSecret => ApiError::new(StatusCode::CONFLICT, "NO_CLUSTER_SECRET"),
+        Refusal::Busy => reply::TOO_BUSY,
+        Refusal::Exiting => reply::EXITING,
+    }
 }

@@ -35,7 +35,7 @@ pub(crate) async fn nack(call: Call) -> Answer {
         Err(error) if call.query.duration("delay", longest..=Duration::MAX).is_ok() => {
             return Ok(error
                 .because(hint)
-                .typed(Code::DelayTooLong.with_limit(millis(longest)))
+                .with_refusal(Code::DelayTooLong.with_limit(millis(longest)))
                 .into_response());
         }
         delay => delay.map_err(|error| error.because(hint))?,

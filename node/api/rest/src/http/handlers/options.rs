@@ -75,9 +75,10 @@ pub(crate) async fn read(call: Call) -> Answer {
 /// `PUT /config/<option>`: the body is the new value, which is also the answer.
 pub(crate) async fn write(call: Call) -> Answer {
     let (state, option) = (&call.state, option(&call));
-    let value = call.body(state.config.limits.max_msg_size, "INVALID_VALUE").await?;
+    let too_big = ApiError::too_large("INVALID_VALUE");
+    let value = call.body(state.config.limits.max_msg_size, &too_big).await?;
     if value.is_empty() {
-        return Err(ApiError::too_large("INVALID_VALUE"));
+        return Err(too_big);
     }
     state.options.set(&option, &value)?;
     shown(state, &option)

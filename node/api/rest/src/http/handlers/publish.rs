@@ -10,11 +10,10 @@ use bruit_http::{
     front::FORWARDED,
     local::{Checked, Due},
     query::Query,
-    refusal::TypedError,
-    reply::{self, ApiError},
+    reply::{self, Answer, ApiError},
 };
 use bruit_queues::messages::time;
-use bruit_queues::{Accepted, Caller, PublishError, PublishKind, SizeLimit};
+use bruit_queues::{Accepted, Caller, PublishKind, SizeLimit};
 use bruit_wire::{
     MessageId, TopicName,
     auth::Scope,
@@ -57,14 +56,14 @@ impl Published {
 }
 
 /// `POST /pub?topic=&defer=`: the body is one message.
-pub(crate) async fn publish(call: Call) -> Result<Response, TypedError> {
+pub(crate) async fn publish(call: Call) -> Answer {
     let limits = &call.state.config.limits;
     let body = call
-        .body(limits.max_msg_size, "MSG_TOO_BIG")
+        .body(limits.max_msg_size, &reply::MSG_TOO_BIG)
         .await
         .map_err(|error| with_size_limit(error, limits))?;
     if body.is_empty() {
-        return Err(ApiError::bad("MSG_EMPTY").into());
+        return Err(ApiError::bad("MSG_EMPTY"));
     }
     // Like nsqd, judge the body before the query.
     let query = &Query::of(&call.request.uri)?;
@@ -74,53 +73,56 @@ pub(crate) async fn publish(call: Call) -> Result<Response, TypedError> {
 }
 
 /// `POST /mpub?topic=&binary=&defer=`: the body holds many messages, stored together or not at all.
-pub(crate) async fn multi_publish(call: Call) -> Result<Response, TypedError> {
+pub(crate) async fn multi_publish(call: Call) -> Answer {
     let (state, limits) = (&call.state, &call.state.config.limits);
     let query = &call.query;
     let topic = topic_name(query)?;
     let delay = delay(query, limits)?;
     let body = call
-        .body(limits.max_body_size, "BODY_TOO_BIG")
+        .body(limits.max_body_size, &reply::BODY_TOO_BIG)
         .await
         .map_err(|error| with_size_limit(error, limits))?;
     if body.starts_with(&GZIP_MAGIC) && call.request.headers.contains_key(CONTENT_ENCODING) {
         let why = "a compressed body cannot be split into messages: send it uncompressed, or as one message to /publish";
-        return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why).into());
+        return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     }
     let limit = SizeLimit { bytes: limits.max_msg_size, sentence: message_may_have };
     let check = state.front.queues.router.check(&topic).within(limit);
     if is_binary(query) {
         let messages = framed(&body, limits)?;
         let checked = check.messages(messages.clone().map(Content::from));
-        checked.map_err(|why| bad_message(&why).typed(why.refusal))?;
+        checked.map_err(|why| bad_message(&why).with_refusal(why.refusal()))?;
         return store(&call, &topic, messages, delay).await;
     }
     let mut lines = lines(&body).peekable();
     let checked = check.messages(lines.clone().map(Content::from));
-    checked.map_err(|why| ApiError::too_large("MSG_TOO_BIG").because(why.to_string()).typed(why.refusal))?;
+    checked.map_err(|why| reply::MSG_TOO_BIG.clone().because(why.to_string()).with_refusal(why.refusal()))?;
     if lines.peek().is_none() {
         // There is nothing to store, but the topic is created, as in nsqd.
         let created = state.broker.topic_or_create(&topic);
-        return Ok(created.map_or_else(|refused| refusal(refused.into()), |_| reply::text("OK")));
+        return created.map(|_| reply::text("OK")).map_err(refusal);
     }
     store(&call, &topic, lines, delay).await
 }
 
 /// `POST /publish?topic=&delay=&at=`: the body is one message, and some of the request's headers are its headers.
-pub(crate) async fn publish_with_headers(call: Call) -> Result<Response, TypedError> {
+pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     let (state, limits) = (&call.state, &call.state.config.limits);
     let topic: TopicName = call.query.name("topic")?;
     let block = message_headers::from_http(&call.request.headers).map_err(ApiError::invalid)?;
     let block = unforged(&call, block);
     let headers = block.headers();
     let room = limits.max_msg_size.saturating_sub(headers.as_bytes().len());
-    let body = call.body(room, "MSG_TOO_BIG").await;
-    let body = body.map_err(|error| {
-        if error.status == StatusCode::PAYLOAD_TOO_LARGE { too_big(limits) } else { error.into() }
-    })?;
+    let body = call.body(room, &reply::MSG_TOO_BIG).await;
+    let body =
+        body.map_err(
+            |error| {
+                if error.status == StatusCode::PAYLOAD_TOO_LARGE { too_big(limits) } else { error }
+            },
+        )?;
     let content = Content { headers, body: &body };
     if content.is_void() {
-        return Err(ApiError::bad("the message is empty: send it as the body of the request").into());
+        return Err(ApiError::bad("the message is empty: send it as the body of the request"));
     }
 
     let [delay, at] = ["delay", "at"].map(|key| call.query.get(key));
@@ -135,7 +137,7 @@ pub(crate) async fn publish_with_headers(call: Call) -> Result<Response, TypedEr
         return Ok(Checked::new(&topic, [(content, due)]).with_response(reply::json(&Published::default())));
     }
     let delay = schedule(delay.as_deref(), at.as_deref(), limits, now_ms)?;
-    let outcome = publisher.store(&topic, PublishKind::Numbered, iter::once((content, delay))).await;
+    let outcome = publisher.publish(&topic, PublishKind::Numbered, iter::once((content, delay))).await;
     if outcome.is_ok() {
         state.watch.callers.note_publish(&call.caller(), 1);
     }
@@ -167,9 +169,9 @@ fn bad_message(limit: &impl Display) -> ApiError {
         .because(format!("a length is 0, too large, or more than follows: {limit}"))
 }
 
-fn too_big(limits: &Limits) -> TypedError {
+fn too_big(limits: &Limits) -> ApiError {
     ApiError::sentence(StatusCode::PAYLOAD_TOO_LARGE, with_headers_may_have(limits.max_msg_size))
-        .typed(Code::MessageTooLarge.with_limit(limits.max_msg_size as u64))
+        .with_refusal(Code::MessageTooLarge.with_limit(limits.max_msg_size as u64))
 }
 
 /// The hint for an idempotency key that no policy looks at.
@@ -186,17 +188,16 @@ pub(super) fn schedule(
     at: Option<&str>,
     limits: &Limits,
     now_ms: u64,
-) -> Result<Duration, TypedError> {
+) -> Result<Duration, ApiError> {
     // A script's unset variable must not send next week's job now.
     if let Some((key, _)) = [("delay", delay), ("at", at)].into_iter().find(|(_, text)| *text == Some("")) {
         return Err(ApiError::invalid(format!(
             "{key} is empty: write a value, or leave it out to deliver now"
-        ))
-        .into());
+        )));
     }
     let (key, text, delay, longest) = match (delay, at) {
         (None, None) => return Ok(Duration::ZERO),
-        (Some(_), Some(_)) => return Err(ApiError::bad("write either delay or at, not both").into()),
+        (Some(_), Some(_)) => return Err(ApiError::bad("write either delay or at, not both")),
         (Some(text), None) => {
             let delay =
                 parse_duration(text).map_err(|why| ApiError::invalid(format!("delay={text} {why}")))?;
@@ -210,7 +211,7 @@ pub(super) fn schedule(
     if delay > longest {
         let most = show_duration(longest);
         let why = format!("{key}={text} is too far ahead: write a time within {most} (--max-schedule)");
-        return Err(ApiError::invalid(why).typed(Code::DelayTooLong.with_limit(millis(longest))));
+        return Err(ApiError::invalid(why).with_refusal(Code::DelayTooLong.with_limit(millis(longest))));
     }
     Ok(delay)
 }
@@ -221,7 +222,7 @@ pub(super) fn due(
     at: Option<&str>,
     limits: &Limits,
     now_ms: u64,
-) -> Result<Due, TypedError> {
+) -> Result<Due, ApiError> {
     // To a host that has booted in 1970, every time would be too far ahead.
     let delay = schedule(delay, at, limits, if now_ms < CLOCK_MIN_MS { u64::MAX } else { now_ms })?;
     Ok(at.and_then(|text| time::absolute(text).ok()).map_or(Due::After(delay), Due::At))
@@ -233,7 +234,7 @@ async fn store<'a>(
     topic: &TopicName,
     bodies: impl Iterator<Item = &'a [u8]> + Clone + Send,
     delay: Option<Duration>,
-) -> Result<Response, TypedError> {
+) -> Answer {
     let state = &call.state;
     let count = bodies.clone().count();
     let publisher = state.front.queues.publisher(topic).await;
@@ -242,7 +243,7 @@ async fn store<'a>(
         let checked = Checked::new(topic, bodies.map(|body| (body.into(), due)));
         return Ok(checked.with_response(reply::hinted(reply::text("OK"), ignored_hint(call))));
     }
-    let outcome = publisher.store(
+    let outcome = publisher.publish(
         topic,
         PublishKind::Batch,
         bodies.map(|body| (body.into(), delay.unwrap_or_default())),
@@ -266,7 +267,7 @@ pub(crate) async fn store_bare(
         .queues
         .publisher(topic)
         .await
-        .store(topic, PublishKind::Batch, iter::once((body.into(), Duration::ZERO)))
+        .publish(topic, PublishKind::Batch, iter::once((body.into(), Duration::ZERO)))
         .await;
     if outcome.is_ok() {
         state.watch.callers.note_publish(caller, 1);
@@ -290,29 +291,30 @@ fn ignored_hint(call: &Call) -> Option<String> {
 }
 
 pub(super) fn answer(
-    outcome: Result<Accepted, PublishError>,
+    outcome: Result<Accepted, Refused>,
     success: impl FnOnce(Accepted) -> Response,
 ) -> Response {
     match outcome {
         Ok(published @ Accepted { too_few_copies, .. }) => {
             reply::with_copies(success(published), too_few_copies)
         }
-        Err(error) => refusal(error),
+        Err(refused) => refusal(refused).into_response(),
     }
 }
 
 /// nsqd has one answer for a publish that cannot be stored, whatever the reason: a status and `EXITING`. Clients read the
 /// status, so people get the reason.
-fn refusal(PublishError { refused, refusal }: PublishError) -> Response {
-    let error = match refused {
-        Refused::Exiting | Refused::Reserved => ApiError::from(refused),
-        other => ApiError::sentence(status_of(refusal.code), other.to_string()),
-    };
-    error.typed(refusal).into_response()
+pub(super) fn refusal(refused: Refused) -> ApiError {
+    match (refused.refusal(), refused) {
+        (_, refused @ (Refused::Exiting | Refused::Reserved)) => refused.into(),
+        (fields, refused) => {
+            ApiError::sentence(status_of(fields.code), refused.to_string()).with_refusal(fields)
+        }
+    }
 }
 
 /// Sending the same again is in vain if a message itself is at fault.
-pub(super) const fn status_of(code: Code) -> StatusCode {
+const fn status_of(code: Code) -> StatusCode {
     match code {
         Code::MessageTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         Code::Invalid => StatusCode::BAD_REQUEST,
@@ -327,21 +329,20 @@ pub(crate) fn topic_name(query: &Query) -> Result<TopicName, ApiError> {
 }
 
 /// Name the limit on sizes that a request has exceeded. The body of the refusal has to be nsqd's, so headers do that.
-fn with_size_limit(error: ApiError, limits: &Limits) -> TypedError {
-    match &*error.code {
-        "MSG_TOO_BIG" => error
+fn with_size_limit(error: ApiError, limits: &Limits) -> ApiError {
+    match error.refusal.code {
+        Code::MessageTooLarge => error
             .because(message_may_have(limits.max_msg_size))
-            .typed(Code::MessageTooLarge.with_limit(limits.max_msg_size as u64)),
-        "BODY_TOO_BIG" => error
+            .with_refusal(Code::MessageTooLarge.with_limit(limits.max_msg_size as u64)),
+        Code::BodyTooLarge => error
             .because(format!("the body may have {} bytes (--max-body-size)", limits.max_body_size))
             .with_body_limit(limits.max_body_size),
-        "BAD_BODY" => error.because("the count in front does not fit the messages that follow").into(),
-        _ => error.into(),
+        _ => error,
     }
 }
 
 /// The delay of the messages: `defer`, in milliseconds. `None` if there is none.
-fn delay(query: &Query, limits: &Limits) -> Result<Option<Duration>, TypedError> {
+fn delay(query: &Query, limits: &Limits) -> Result<Option<Duration>, ApiError> {
     let Some(text) = query.first("defer") else { return Ok(None) };
     let most = millis(limits.max_defer_timeout);
     let invalid = || {
@@ -351,7 +352,7 @@ fn delay(query: &Query, limits: &Limits) -> Result<Option<Duration>, TypedError>
     let milliseconds: i64 = text.parse().map_err(|_| invalid())?;
     let delay = Duration::from_millis(u64::try_from(milliseconds).map_err(|_| invalid())?);
     if delay > limits.max_defer_timeout {
-        return Err(invalid().typed(Code::DelayTooLong.with_limit(most)));
+        return Err(invalid().with_refusal(Code::DelayTooLong.with_limit(most)));
     }
     Ok((!delay.is_zero()).then_some(delay))
 }
@@ -370,8 +371,10 @@ fn lines(body: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
 ///
 /// Bytes after the last message are refused, whereas nsqd drops them. Otherwise, a client that counts wrong would
 /// be told `OK` for messages that are not stored.
-fn framed<'a>(body: &'a [u8], limits: &Limits) -> Result<impl Iterator<Item = &'a [u8]> + Clone, TypedError> {
-    let bad_body = || with_size_limit(ApiError::too_large("BAD_BODY"), limits);
+fn framed<'a>(body: &'a [u8], limits: &Limits) -> Result<impl Iterator<Item = &'a [u8]> + Clone, ApiError> {
+    let bad_body = || {
+        ApiError::too_large("BAD_BODY").because("the count in front does not fit the messages that follow")
+    };
     let (count, messages) = split_number(body).ok_or_else(bad_body)?;
     // Every message takes at least five bytes, so a higher count cannot be true.
     if count == 0 || count > limits.max_body_size.saturating_sub(4) / 5 {
@@ -379,7 +382,7 @@ fn framed<'a>(body: &'a [u8], limits: &Limits) -> Result<impl Iterator<Item = &'
     }
     let mut rest = messages;
     for index in 0..count {
-        let unreadable = || TypedError::from(bad_message(&message_may_have(limits.max_msg_size))).at(index);
+        let unreadable = || bad_message(&message_may_have(limits.max_msg_size)).at(index);
         (_, rest) = split_message(rest).filter(|(message, _)| !message.is_empty()).ok_or_else(unreadable)?;
     }
     if !rest.is_empty() {
@@ -409,8 +412,8 @@ mod tests {
 
     use super::*;
 
-    fn code_of(error: impl Into<TypedError>) -> &'static str {
-        error.into().error.code.into_owned().leak()
+    fn code_of(error: ApiError) -> &'static str {
+        error.message.into_owned().leak()
     }
 
     fn query(raw: &str) -> Query {
@@ -422,7 +425,7 @@ mod tests {
     }
 
     fn collect<'a>(
-        messages: Result<impl Iterator<Item = &'a [u8]>, TypedError>,
+        messages: Result<impl Iterator<Item = &'a [u8]>, ApiError>,
     ) -> Result<Vec<&'a [u8]>, &'static str> {
         messages.map(Iterator::collect).map_err(code_of)
     }

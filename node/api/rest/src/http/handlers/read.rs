@@ -27,7 +27,7 @@ pub(crate) async fn read(call: Call) -> Answer {
     // The body stays until the end, so that long positions count against the budget of bodies.
     let body = match call.query.text("from") {
         Some(_) => call.refuse_body().await.map(|()| None)?,
-        None => Some(call.body(POSITION_MAX, "BODY_TOO_BIG").await?),
+        None => Some(call.body(POSITION_MAX, &reply::BODY_TOO_BIG).await?),
     };
     let read = parse(&call, body.as_deref().unwrap_or_default())?;
     if call.is_from_peer() {

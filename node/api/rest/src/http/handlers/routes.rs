@@ -141,7 +141,7 @@ pub(crate) async fn remove(call: Call) -> Answer {
 pub(crate) async fn explain(call: Call) -> Answer {
     let (state, topic): (_, TopicName) = (&call.state, call.query.name("topic")?);
     let block = message_headers::from_http(&call.request.headers).map_err(ApiError::invalid)?;
-    let body = call.body(state.config.limits.max_msg_size, "MSG_TOO_BIG").await?;
+    let body = call.body(state.config.limits.max_msg_size, &reply::MSG_TOO_BIG).await?;
 
     let policies = state.broker.policies();
     let message = Content { headers: block.headers(), body: &body };

@@ -15,7 +15,7 @@ const TOKEN_MAX: usize = 2900;
 
 /// `POST /ui/login` with the token as its body
 pub(in crate::http) async fn login(call: Call) -> reply::Answer {
-    let token = call.body(TOKEN_MAX, "TOKEN_TOO_LONG").await?;
+    let token = call.body(TOKEN_MAX, &ApiError::too_large("TOKEN_TOO_LONG")).await?;
     let Some(guard) = call.state.front.guard() else { return Ok(reply::empty()) };
     let token = token.trim_ascii();
     let grant = guard.knows(&call.request, token).await?;
