@@ -13,8 +13,7 @@ use bruit_cluster::MeshHandle;
 use bruit_config::Config;
 use bruit_env::{BoxFut, Ends, Env};
 use bruit_layers::Layered;
-use bruit_wire::auth::Grant;
-use bruit_wire::refusal::Code;
+use bruit_wire::{auth::Grant, refusal::Code};
 use http::{
     StatusCode,
     header::{AUTHORIZATION, USER_AGENT},

@@ -354,7 +354,7 @@ mod tests {
                 Box::pin(async move {
                     let (parts, body) = request.into_parts();
                     let body = bodies
-                        .take(&parts.headers, body, 10, &crate::reply::ApiError::too_large("TOO_BIG"))
+                        .take(&parts.headers, body, 10, &ApiError::too_large("TOO_BIG"))
                         .await;
                     body.map(|body| reply::text(body.len().to_string())).into_response()
                 })

@@ -128,7 +128,7 @@ impl From<Refused> for Error {
     fn from(refused: Refused) -> Self {
         let refusal = refused.refusal();
         let kind = match refusal.code {
-            Code::Forbidden => Kind::AccessDenied,
+            _ if refused == Refused::Reserved => Kind::AccessDenied,
             Code::MessageTooLarge | Code::Invalid => Kind::InvalidParameterValue,
             _ => Kind::ServiceUnavailable,
         };

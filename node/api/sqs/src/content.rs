@@ -119,7 +119,7 @@ pub(crate) fn sent_trace(attributes: Map<AttributeValue>) -> Result<Option<Attri
     Ok(Some(trace))
 }
 
-fn with_refusal(
+fn typed(
     name: String,
     AttributeValue { data_type, string_value, binary_value }: AttributeValue,
 ) -> Result<Attribute<'static>> {
