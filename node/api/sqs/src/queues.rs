@@ -165,7 +165,8 @@ pub(crate) async fn purge(mut call: Call) -> Answer {
         .queues()
         .change(&name.in_mesh(), Action::Empty, &Asker::client(call.author()))
         .await?
-        .report.missing;
+        .report
+        .missing;
     call.reply_naming(missing, &Nothing {})
 }
 

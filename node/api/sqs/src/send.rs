@@ -6,7 +6,7 @@ use bruit_broker::Dedupe;
 use bruit_gossip::{Deletion, Name, View};
 use bruit_homes::Place;
 use bruit_http::{front::FORWARDED, reply::with_copies};
-use bruit_queues::Accepted;
+use bruit_queues::{Accepted, SizeLimit};
 use bruit_wire::{nsq::HeaderBlock, refusal::Code};
 use http::{HeaderName, request::Parts};
 use ring::digest::{SHA256, digest};
@@ -51,7 +51,8 @@ pub(crate) struct Sent {
 pub(crate) struct Rules<'a> {
     name: &'a QueueName,
     options: Options,
-    max_size: usize,
+    /// Amazon counts the body and the attributes, and none of the other headers that a message gets.
+    size: SizeLimit,
     /// See [`deletion_within_topic`].
     deletion: Option<Deletion>,
     sender: Option<&'a str>,
@@ -131,11 +132,11 @@ impl<'a> Rules<'a> {
     fn of(call: &'a Call, name: &'a QueueName) -> Self {
         let node = call.api.node();
         let options = Options::of(&node.broker.policies(), name);
-        let max_size = (options.max_size as usize).min(node.config.limits.max_msg_size);
+        let size = size_limit((options.max_size as usize).min(call.api.queues().router.size_limit().bytes));
         Self {
             name,
             options,
-            max_size,
+            size,
             deletion: name.is_fifo().then(|| deletion_within_topic(&node.mesh.view(), name)).flatten(),
             sender: call.known().and_then(|identity| identity.access_key.as_deref()),
             trace: trace_of(&call.request),
@@ -149,7 +150,7 @@ impl<'a> Rules<'a> {
         Self {
             name,
             options,
-            max_size: MESSAGE_MAX,
+            size: size_limit(MESSAGE_MAX),
             deletion: None,
             sender: None,
             trace,
@@ -201,14 +202,7 @@ impl<'a> Rules<'a> {
         self.add_group_and_id(&request, body, &mut block)?;
 
         let attributes = content::sent(request.message_attributes)?;
-        if body.len() + attributes.iter().map(Attribute::size).sum::<usize>() > self.max_size {
-            let why = format!(
-                "One or more parameters are invalid. Reason: Message must be shorter than {} bytes.",
-                self.max_size
-            );
-            let refusal = Code::MessageTooLarge.with_limit(self.max_size as u64);
-            return Err(Kind::InvalidParameterValue.because(why).with_refusal(refusal));
-        }
+        self.size.check(body.len() + attributes.iter().map(Attribute::size).sum::<usize>())?;
         let trace = content::sent_trace(request.message_system_attributes)?;
         let is_kept =
             |it: &&Attribute<'_>| self.is_from_buffer || !it.name.eq_ignore_ascii_case(Dedupe::TIME);
@@ -256,6 +250,13 @@ impl<'a> Rules<'a> {
         block.add_unchecked(DEDUPE, (key + &id).as_bytes());
         Ok(())
     }
+}
+
+const fn size_limit(bytes: usize) -> SizeLimit {
+    let sentence = |bytes| {
+        format!("One or more parameters are invalid. Reason: Message must be shorter than {bytes} bytes.")
+    };
+    SizeLimit { bytes, sentence }
 }
 
 fn trace_of(request: &Parts) -> Option<&str> {

@@ -66,7 +66,7 @@ async fn publish(api: &Api, name: &QueueName, messages: &[Outgoing], charge: Cha
         .iter()
         .map(|it| (Content { headers: Headers::stored(&it.header_block), body: &it.body }, it.delay));
     let contents = Vec::from_iter(contents);
-    let publisher = api.queues().publisher(topic).await.charged(charge);
+    let publisher = api.queues().publisher(topic).await.charged(charge).measured();
     api.check_still_there(name)?;
 
     let kind = match name.is_fifo() {

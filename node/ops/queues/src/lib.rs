@@ -60,8 +60,8 @@ pub use self::{
     queues::Queues,
     reader::{Among, Reader},
     router::{
-        Accepted, Message, ORIGIN, Pending, Pipeline, PublishCheck, PublishKind, PublishRouter, SizeLimit,
-        stores,
+        Accepted, Message, ORIGIN, Pending, Pipeline, PublishCheck, PublishKind, PublishRouter, PublishTerms,
+        SizeLimit, stores,
     },
     sqs_id::SqsId,
     sqs_name::topic_of_sqs,

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     queues::Queues,
-    router::{Accepted, Message, PublishKind},
+    router::{Accepted, Message, PublishKind, PublishTerms},
 };
 
 /// How long a request waits for a replica, or for the policies of a new node's mesh.
@@ -26,6 +26,7 @@ const LOOK: Duration = Duration::from_secs(1);
 pub struct Publisher<'a> {
     queues: &'a Queues,
     charge: Charge,
+    is_measured: bool,
     /// Until when it waits for replicas, or why the turn has not come.
     deadline: Result<Instant, Refused>,
 }
@@ -46,7 +47,12 @@ impl Queues {
             true => Some(Refused::NoPolicies),
             false => commits.outbox.for_replica.is_on().then(|| Refused::NoReplica(nodes_wanted(broker))),
         });
-        Publisher { queues: self, charge: Charge::Publish, deadline: turn.await.map(|()| deadline) }
+        Publisher {
+            queues: self,
+            charge: Charge::Publish,
+            is_measured: false,
+            deadline: turn.await.map(|()| deadline),
+        }
     }
 }
 
@@ -77,6 +83,13 @@ impl<'a> Publisher<'a> {
         Self { charge, ..self }
     }
 
+    /// Say that each message has passed the [`SizeLimit`](crate::SizeLimit) already, as its protocol counts it. Headers that were
+    /// added since then do not count.
+    #[must_use]
+    pub fn measured(self) -> Self {
+        Self { is_measured: true, ..self }
+    }
+
     /// Begin to store messages in a topic and in the targets of its routes. The result resolves once all of them are durable.
     ///
     /// # Errors
@@ -87,9 +100,12 @@ impl<'a> Publisher<'a> {
         kind: PublishKind,
         messages: M,
     ) -> BoxFut<'a, Result<Accepted, Refused>> {
-        let Self { queues, charge, deadline } = self;
+        let Self { queues, charge, is_measured, deadline } = self;
         let begun = deadline.and_then(|deadline| {
-            Ok((deadline, queues.router.publish_charged(topic, (kind, charge), messages, None)?))
+            Ok((
+                deadline,
+                queues.router.publish(topic, PublishTerms { kind, charge, is_measured }, messages, None)?,
+            ))
         });
         Box::pin(async move {
             let broker = &queues.node.broker;

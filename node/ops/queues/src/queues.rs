@@ -35,13 +35,7 @@ impl Queues {
         });
         let waiting_max = (node.config.limits.max_http_connections as usize * 3 / 4).max(1);
         Self {
-            router: PublishRouter::new(
-                &node.env,
-                &node.broker,
-                &node.mesh,
-                &node.homes,
-                node.config.limits.max_routed,
-            ),
+            router: PublishRouter::new(&node.env, &node.broker, &node.mesh, &node.homes, &node.config.limits),
             audit: AuditLog::new(&node.env, &node.config, &node.watch),
             pull_places: Places::new(waiting_max),
             answers: Answers::new(&node.broker, node.config.limits.max_waiting_output),

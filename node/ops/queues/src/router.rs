@@ -29,7 +29,9 @@ mod steps;
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::{Admit, Broker, Charge, Numbered, Refused, Signal, Staging, TARGETS_MAX, Ticket, Topic};
+use bruit_broker::{
+    Admit, Broker, Charge, Limits, Numbered, Refused, Signal, Staging, TARGETS_MAX, Ticket, Topic,
+};
 use bruit_cluster::MeshHandle;
 use bruit_env::Env;
 use bruit_homes::{Batch, Forwarded, Homes, Mode, Place, Sequence, Stored};
@@ -64,6 +66,16 @@ pub enum PublishKind {
     FifoQueue,
     /// Dead letters, which must end up somewhere: a topic that only routes stores those that no route takes.
     Moved,
+}
+
+/// How a publish is to be treated. A [`PublishKind`] alone stands for a client's, which gets every check.
+#[derive(Debug, Clone, Copy)]
+pub struct PublishTerms {
+    pub(crate) kind: PublishKind,
+    /// How quotas treat the messages. Those that are only moved pass no check: they were acknowledged long ago.
+    pub(crate) charge: Charge,
+    /// See [`Publisher::measured`](crate::Publisher::measured).
+    pub(crate) is_measured: bool,
 }
 
 /// What has become of a publish.
@@ -104,6 +116,7 @@ pub struct PublishRouter {
     homes: Arc<Homes>,
     /// Most bytes in all copies of one publish.
     max_routed: usize,
+    size_limit: SizeLimit,
     late: LateWork,
 }
 
@@ -129,14 +142,15 @@ impl PublishRouter {
         broker: &Arc<Broker>,
         mesh: &MeshHandle,
         homes: &Arc<Homes>,
-        max_routed: usize,
+        limits: &Limits,
     ) -> Arc<Self> {
         Arc::new(Self {
             env: env.clone(),
             broker: Arc::clone(broker),
             mesh: mesh.clone(),
             homes: Arc::clone(homes),
-            max_routed,
+            max_routed: limits.max_routed,
+            size_limit: SizeLimit::new(limits.max_msg_size),
             late: LateWork::default(),
         })
     }
@@ -158,25 +172,15 @@ impl PublishRouter {
     pub fn publish<'m>(
         self: &Arc<Self>,
         topic: &TopicName,
-        kind: PublishKind,
-        messages: impl Iterator<Item = Message<'m>> + Clone,
-        pipeline: Option<&mut Pipeline>,
-    ) -> Result<Pending, Refused> {
-        Ok(self.publish_charged(topic, (kind, Charge::Publish), messages, pipeline)?)
-    }
-
-    /// The same, and say how quotas treat the messages.
-    pub(crate) fn publish_charged<'m>(
-        self: &Arc<Self>,
-        topic: &TopicName,
-        (kind, charge): (PublishKind, Charge),
+        PublishTerms { kind, charge, is_measured }: PublishTerms,
         messages: impl Iterator<Item = Message<'m>> + Clone,
         pipeline: Option<&mut Pipeline>,
     ) -> Result<Pending, Refused> {
         // Before any policy is read: the timestamp has to tell later which routes the publish may have missed.
         let timestamp = self.broker.clock().timestamp();
         if charge == Charge::Publish {
-            self.check(topic).messages(messages.clone().map(|(content, _)| content))?;
+            let check = if is_measured { self.check(topic).of_any_size() } else { self.check(topic) };
+            check.messages(messages.clone().map(|(content, _)| content))?;
         }
         let own = match kind {
             PublishKind::FifoQueue => Destination::Home(topic.clone()),
@@ -295,6 +299,12 @@ impl PublishRouter {
             }
         }
         Ok(())
+    }
+}
+
+impl From<PublishKind> for PublishTerms {
+    fn from(kind: PublishKind) -> Self {
+        Self { kind, charge: Charge::Publish, is_measured: false }
     }
 }
 

@@ -246,7 +246,8 @@ impl Connection {
         Group { count, taken, error }
     }
 
-    /// The timestamp for a publish that can be staged right here, since the router would have nothing to decide.
+    /// The timestamp for a publish that can be staged right here, since the router would have nothing to decide. The decoder
+    /// has applied the limit on sizes.
     fn fast_path(&self, topic: &Topic) -> Option<i64> {
         // First the time, as in the router.
         let timestamp = self.broker.clock().timestamp();
@@ -265,8 +266,12 @@ impl Connection {
         command: &'static str,
     ) -> Result<(), ClientError> {
         let pipeline = self.pipeline.get_or_insert_with(|| Box::new(Pipeline::new(&self.client.signal)));
-        let pending =
-            self.router.publish(topic.name(), PublishKind::Batch, messages.iter().copied(), Some(pipeline));
+        let pending = self.router.publish(
+            topic.name(),
+            PublishKind::Batch.into(),
+            messages.iter().copied(),
+            Some(pipeline),
+        );
         self.outbox.acknowledge_routed(pending.map_err(|why| refused(command, &why))?, count, command);
         Ok(())
     }

@@ -23,6 +23,8 @@ mod parameters;
 mod route;
 mod shortcut;
 #[cfg(test)]
+mod sizes;
+#[cfg(test)]
 mod states;
 mod ui;
 

@@ -170,7 +170,8 @@ impl Shortcut {
             let state = &self.app.state;
             let needs_no_check = state.front.guard().is_none()
                 && state.gate.admits(client_of(self.peer.ends), false)
-                && (1..=state.config.limits.max_msg_size).contains(&post.body_len);
+                && post.body_len > 0
+                && state.front.queues.router.size_limit().admits(post.body_len);
             match post.bare.as_ref().filter(|_| needs_no_check) {
                 Some(topic) => self.publish_bare(topic, &post).await?,
                 None => self.route(&post).await?,

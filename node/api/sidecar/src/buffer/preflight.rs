@@ -7,6 +7,7 @@ use std::time::Duration;
 use bruit_client::response::is_from_node;
 use bruit_fetch::escaped;
 use bruit_http::publish_check::{PATH, PublishCheck};
+use bruit_queues::SizeLimit;
 use bruit_wire::TopicName;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -68,7 +69,7 @@ impl Buffer {
             return Ok(Some(format!("its request has {bytes} bytes, and may have {most} (--max-body-size)")));
         }
         self.state.lock().message_max = Some((limits.message, Instant::now()));
-        Ok(Some(format!("headers and body may have {} bytes together (--max-msg-size)", limits.message)))
+        Ok(Some(SizeLimit::new(limits.message).exceeded().to_string()))
     }
 
     /// Whether a node says that it would refuse a publish to the topic.

@@ -6,6 +6,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use bruit_broker::{Charge, Refused};
 use bruit_env::BoxFut;
 use bruit_http::local::{Due, MESSAGES_MAX};
+use bruit_queues::SizeLimit;
 use bruit_wire::{
     TopicName,
     nsq::{Content, HeaderBlock, Headers},
@@ -170,7 +171,8 @@ impl Buffer {
         let (now, state) = (self.now(), self.state.lock());
         let known =
             state.message_max.filter(|(_, heard)| state.hold.is_none() && heard.elapsed() < REFUSAL_LASTS);
-        let (size_max, clock) = (known.map_or(usize::MAX, |(bytes, _)| bytes), state.clock);
+        // The mesh's limit, which is not that of the node inside the buffer.
+        let (limit, clock) = (SizeLimit::new(known.map_or(usize::MAX, |(bytes, _)| bytes)), state.clock);
         drop(state);
 
         // Drawn for each publish and stored with it. So a restart changes no key, and a clone inherits nothing that makes one.
@@ -186,12 +188,12 @@ impl Buffer {
             // Most messages have nothing to check.
             if content.headers.as_bytes().is_empty()
                 && *due == Due::NOW
-                && content.body.len() + ADDED_MAX <= size_max
+                && limit.admits(content.body.len() + ADDED_MAX)
             {
                 blocks.add_unchecked(KEY, key.as_bytes());
                 blocks.add_unchecked(STAMP, &usual_stamp);
             } else {
-                let block = stamped((index, *content), &key, clock.stamp(now, *due), size_max)?;
+                let block = stamped((index, *content), &key, clock.stamp(now, *due), limit)?;
                 block.headers().iter().for_each(|(name, value)| blocks.add_unchecked(name, value));
             }
             ranges.push(start..blocks.headers().as_bytes().len());
@@ -216,7 +218,7 @@ fn stamped(
     (index, content): (usize, Content<'_>),
     key: &str,
     stamp: Stamp,
-    size_max: usize,
+    limit: SizeLimit,
 ) -> Result<HeaderBlock, Refusal> {
     let is_replaced = |name: &str| {
         [STAMP, TIME].iter().any(|it| name.eq_ignore_ascii_case(it))
@@ -233,10 +235,8 @@ fn stamped(
 
     let mut sent = stored.clone();
     sent.add(TIME, SOME_TIME).map_err(|why| too_large(why.to_string(), None))?;
-    if sent.headers().as_bytes().len() + content.body.len() > size_max {
-        let why = format!("headers and body may have {size_max} bytes together (--max-msg-size)");
-        return Err(too_large(why, Some(size_max as u64)));
-    }
+    let size = sent.headers().as_bytes().len() + content.body.len();
+    limit.check(size).map_err(|why| too_large(why.to_string(), why.refusal().limit))?;
 
     stored.add_unchecked(STAMP, &stamp.encode());
     Ok(stored)

@@ -93,14 +93,15 @@ impl PublishRouter {
                 parts.push(Part::new(Destination::Here(topic), Role::Kept, it.messages, messages));
             }
         }
-        // Messages that are only moved were acknowledged long ago.
+        // Messages that are only moved were acknowledged long ago. Copies may have more headers than were sent.
         for part in parts.iter().filter(|part| part.role == Role::Target && charge == Charge::Publish) {
             let contents = part.indexes.iter().map(|index| messages[*index].0);
-            self.check(part.destination.name()).messages(contents).map_err(|why| {
-                match why.refusal().index {
-                    Some(at) => part.explain(why.at(part.indexes[at])),
-                    None => part.explain(why),
-                }
+            self.check(part.destination.name()).of_any_size().messages(contents).map_err(|why| match why
+                .refusal()
+                .index
+            {
+                Some(at) => part.explain(why.at(part.indexes[at])),
+                None => part.explain(why),
             })?;
         }
         self.check_room(&parts, messages, Admit::Client)?;

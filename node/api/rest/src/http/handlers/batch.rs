@@ -8,7 +8,7 @@ use bruit_http::{
     local::Checked,
     reply::{self, Answer, ApiError},
 };
-use bruit_queues::{PublishKind, SizeLimit};
+use bruit_queues::PublishKind;
 use bruit_wire::{
     TopicName,
     refusal::{Code, Refusal},
@@ -16,7 +16,7 @@ use bruit_wire::{
 use http::HeaderName;
 use serde::Serialize;
 
-use super::publish::{Published, answer, due, key_hint, refusal, schedule, unforged, with_headers_may_have};
+use super::publish::{Published, answer, due, key_hint, refusal, schedule, unforged};
 use crate::http::call::Call;
 
 static TOO_MANY: ApiError = ApiError::too_large("the body is beyond --max-body-size: send fewer messages");
@@ -98,8 +98,7 @@ fn admit<T>(
     entries: &mut [Entry],
     when: impl Fn(Option<&str>, Option<&str>) -> Result<T, ApiError>,
 ) -> Result<Vec<T>, ApiError> {
-    let limit = SizeLimit { bytes: call.state.config.limits.max_msg_size, sentence: with_headers_may_have };
-    let check = call.state.front.queues.router.check(topic).within(limit);
+    let check = call.state.front.queues.router.check(topic);
     let checked = entries.iter_mut().enumerate().map(|(index, entry)| {
         // For people, and for programs behind a proxy that strips the index.
         let numbered = |error: ApiError| ApiError {

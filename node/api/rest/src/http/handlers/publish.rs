@@ -13,7 +13,7 @@ use bruit_http::{
     reply::{self, Answer, ApiError},
 };
 use bruit_queues::messages::time;
-use bruit_queues::{Accepted, Caller, PublishKind, SizeLimit};
+use bruit_queues::{Accepted, Caller, PublishKind};
 use bruit_wire::{
     MessageId, TopicName,
     auth::Scope,
@@ -58,10 +58,15 @@ impl Published {
 /// `POST /pub?topic=&defer=`: the body is one message.
 pub(crate) async fn publish(call: Call) -> Answer {
     let limits = &call.state.config.limits;
-    let body = call
-        .body(limits.max_msg_size, &reply::MSG_TOO_BIG)
-        .await
-        .map_err(|error| with_size_limit(error, limits))?;
+    let limit = call.state.front.queues.router.size_limit();
+    // The body of the refusal has to be nsqd's, so headers name the limit.
+    let body =
+        call.body(limit.bytes, &reply::MSG_TOO_BIG).await.map_err(|error| match error.refusal.code {
+            Code::MessageTooLarge => {
+                error.because(message_may_have(limit.bytes)).with_refusal(limit.exceeded().refusal())
+            }
+            _ => error,
+        })?;
     if body.is_empty() {
         return Err(ApiError::bad("MSG_EMPTY"));
     }
@@ -78,16 +83,18 @@ pub(crate) async fn multi_publish(call: Call) -> Answer {
     let query = &call.query;
     let topic = topic_name(query)?;
     let delay = delay(query, limits)?;
-    let body = call
-        .body(limits.max_body_size, &reply::BODY_TOO_BIG)
-        .await
-        .map_err(|error| with_size_limit(error, limits))?;
+    let most = limits.max_body_size;
+    let body = call.body(most, &reply::BODY_TOO_BIG).await.map_err(|error| match error.refusal.code {
+        Code::BodyTooLarge => {
+            error.because(format!("the body may have {most} bytes (--max-body-size)")).with_body_limit(most)
+        }
+        _ => error,
+    })?;
     if body.starts_with(&GZIP_MAGIC) && call.request.headers.contains_key(CONTENT_ENCODING) {
         let why = "a compressed body cannot be split into messages: send it uncompressed, or as one message to /publish";
         return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     }
-    let limit = SizeLimit { bytes: limits.max_msg_size, sentence: message_may_have };
-    let check = state.front.queues.router.check(&topic).within(limit);
+    let check = state.front.queues.router.check(&topic).worded(message_may_have);
     if is_binary(query) {
         let messages = framed(&body, limits)?;
         let checked = check.messages(messages.clone().map(Content::from));
@@ -112,14 +119,12 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     let block = message_headers::from_http(&call.request.headers).map_err(ApiError::invalid)?;
     let block = unforged(&call, block);
     let headers = block.headers();
-    let room = limits.max_msg_size.saturating_sub(headers.as_bytes().len());
+    let limit = state.front.queues.router.size_limit();
+    let room = limit.bytes.saturating_sub(headers.as_bytes().len());
     let body = call.body(room, &reply::MSG_TOO_BIG).await;
-    let body =
-        body.map_err(
-            |error| {
-                if error.status == StatusCode::PAYLOAD_TOO_LARGE { too_big(limits) } else { error }
-            },
-        )?;
+    let body = body.map_err(|error| {
+        if error.status == StatusCode::PAYLOAD_TOO_LARGE { refusal(limit.exceeded()) } else { error }
+    })?;
     let content = Content { headers, body: &body };
     if content.is_void() {
         return Err(ApiError::bad("the message is empty: send it as the body of the request"));
@@ -156,10 +161,6 @@ pub(super) fn unforged(call: &Call, block: HeaderBlock) -> HeaderBlock {
         .unwrap_or(block)
 }
 
-pub(super) fn with_headers_may_have(bytes: usize) -> String {
-    format!("headers and body may have {bytes} bytes together (--max-msg-size)")
-}
-
 fn message_may_have(bytes: usize) -> String {
     format!("a message may have {bytes} bytes (--max-msg-size)")
 }
@@ -167,11 +168,6 @@ fn message_may_have(bytes: usize) -> String {
 fn bad_message(limit: &impl Display) -> ApiError {
     ApiError::too_large("BAD_MESSAGE")
         .because(format!("a length is 0, too large, or more than follows: {limit}"))
-}
-
-fn too_big(limits: &Limits) -> ApiError {
-    ApiError::sentence(StatusCode::PAYLOAD_TOO_LARGE, with_headers_may_have(limits.max_msg_size))
-        .with_refusal(Code::MessageTooLarge.with_limit(limits.max_msg_size as u64))
 }
 
 /// The hint for an idempotency key that no policy looks at.
@@ -228,7 +224,7 @@ pub(super) fn due(
     Ok(at.and_then(|text| time::absolute(text).ok()).map_or(Due::After(delay), Due::At))
 }
 
-/// Store `bodies` as one batch, and answer once they are as durable as the topic promises.
+/// Store `bodies` whose sizes were checked as one batch, and answer once they are as durable as the topic promises.
 async fn store<'a>(
     call: &Call,
     topic: &TopicName,
@@ -237,7 +233,8 @@ async fn store<'a>(
 ) -> Answer {
     let state = &call.state;
     let count = bodies.clone().count();
-    let publisher = state.front.queues.publisher(topic).await;
+    // To measure them again would be another pass over the lines of a large body.
+    let publisher = state.front.queues.publisher(topic).await.measured();
     if call.is_check_only() {
         let due = Due::After(delay.unwrap_or_default());
         let checked = Checked::new(topic, bodies.map(|body| (body.into(), due)));
@@ -326,19 +323,6 @@ const fn status_of(code: Code) -> StatusCode {
 pub(crate) fn topic_name(query: &Query) -> Result<TopicName, ApiError> {
     let name = query.required("topic")?;
     TopicName::new(&name).map_err(|_| ApiError::bad("INVALID_TOPIC"))
-}
-
-/// Name the limit on sizes that a request has exceeded. The body of the refusal has to be nsqd's, so headers do that.
-fn with_size_limit(error: ApiError, limits: &Limits) -> ApiError {
-    match error.refusal.code {
-        Code::MessageTooLarge => error
-            .because(message_may_have(limits.max_msg_size))
-            .with_refusal(Code::MessageTooLarge.with_limit(limits.max_msg_size as u64)),
-        Code::BodyTooLarge => error
-            .because(format!("the body may have {} bytes (--max-body-size)", limits.max_body_size))
-            .with_body_limit(limits.max_body_size),
-        _ => error,
-    }
 }
 
 /// The delay of the messages: `defer`, in milliseconds. `None` if there is none.
