@@ -203,7 +203,7 @@ impl Front {
                     PASSED.join(", "),
                     READS.join(", ")
                 ))
-                .with_refusal(Code::NodeRequired)
+                .with_code(Code::NodeRequired)
                 .into_response()),
         }
     }
