@@ -118,7 +118,7 @@ impl Code {
     }
 
     /// What one of NSQ's codes means, if it says more than a status. Those of its HTTP API are the whole `message`.
-    pub fn of_nsq(code: &str) -> Option<Self> {
+    pub(crate) fn of_nsq(code: &str) -> Option<Self> {
         Some(match code {
             "MSG_TOO_BIG" => Self::MessageTooLarge,
             "BODY_TOO_BIG" => Self::BodyTooLarge,

@@ -88,7 +88,7 @@ impl Trusted {
 
     /// Whether they include more than `localhost`.
     #[must_use]
-    pub const fn goes_beyond_own_host(&self) -> bool {
+    pub(crate) const fn goes_beyond_own_host(&self) -> bool {
         self.any || !self.networks.is_empty()
     }
 

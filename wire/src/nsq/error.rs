@@ -59,7 +59,7 @@ impl ClientError {
 /// Lines and states.
 impl ClientError {
     /// A command line is too long. The connection is closed without a frame.
-    pub fn line_too_long() -> Self {
+    pub(crate) fn line_too_long() -> Self {
         Self::fatal("", "")
     }
 
@@ -69,7 +69,7 @@ impl ClientError {
     }
 
     /// No command is called `word`.
-    pub fn invalid_command(word: &[u8]) -> Self {
+    pub(crate) fn invalid_command(word: &[u8]) -> Self {
         Self::fatal("E_INVALID", format!("invalid command {}", String::from_utf8_lossy(word)))
     }
 
@@ -85,44 +85,44 @@ impl ClientError {
     }
 
     /// A client without heartbeats tried to consume.
-    pub fn heartbeats_disabled() -> Self {
+    pub(crate) fn heartbeats_disabled() -> Self {
         Self::fatal("E_INVALID", "cannot SUB with heartbeats disabled")
     }
 
     /// `command` lacks a parameter. nsqd has two spellings, and so does this.
-    pub fn insufficient_parameters(command: &str) -> Self {
+    pub(crate) fn insufficient_parameters(command: &str) -> Self {
         let noun = if matches!(command, "FIN" | "REQ" | "TOUCH") { "params" } else { "parameters" };
         Self::fatal("E_INVALID", format!("{command} insufficient number of {noun}"))
     }
 
     /// `AUTH` takes no parameter.
-    pub fn auth_parameters() -> Self {
+    pub(crate) fn auth_parameters() -> Self {
         Self::fatal("E_INVALID", "AUTH invalid number of parameters")
     }
 
     /// A message id in `FIN`, `REQ` or `TOUCH` that is not 16 bytes long.
-    pub fn invalid_message_id() -> Self {
+    pub(crate) fn invalid_message_id() -> Self {
         Self::fatal("E_INVALID", "invalid message ID")
     }
 
     /// The count of `RDY` is not a number.
-    pub fn unparsable_ready_count(count: &[u8]) -> Self {
+    pub(crate) fn unparsable_ready_count(count: &[u8]) -> Self {
         Self::fatal("E_INVALID", format!("RDY could not parse count {}", String::from_utf8_lossy(count)))
     }
 
     /// The count of `RDY` is above `max`. It is shown as Go's signed number, which may be negative.
-    pub fn ready_count_out_of_range(count: i64, max: u64) -> Self {
+    pub(crate) fn ready_count_out_of_range(count: i64, max: u64) -> Self {
         Self::fatal("E_INVALID", format!("RDY count {count} out of range 0-{max}"))
     }
 
     /// The delay of `REQ` or `DPUB` is not a number.
-    pub fn unparsable_timeout(command: &str, delay: &[u8]) -> Self {
+    pub(crate) fn unparsable_timeout(command: &str, delay: &[u8]) -> Self {
         let delay = String::from_utf8_lossy(delay);
         Self::fatal("E_INVALID", format!("{command} could not parse timeout {delay}"))
     }
 
     /// The delay of `DPUB`, in milliseconds, is above `max`.
-    pub fn defer_timeout_out_of_range(delay_ms: u64, max: u64) -> Self {
+    pub(crate) fn defer_timeout_out_of_range(delay_ms: u64, max: u64) -> Self {
         Self::fatal("E_INVALID", format!("DPUB timeout {delay_ms} out of range 0-{max}"))
     }
 
@@ -141,7 +141,7 @@ impl ClientError {
 /// Bodies and their lengths.
 impl ClientError {
     /// The client stalled or left before the 4 bytes that say how long the body of `command` is.
-    pub fn body_size_unread(command: &str) -> Self {
+    pub(crate) fn body_size_unread(command: &str) -> Self {
         match command {
             "PUB" | "DPUB" => {
                 Self::fatal("E_BAD_MESSAGE", format!("{command} failed to read message body size"))
@@ -151,7 +151,7 @@ impl ClientError {
     }
 
     /// The client stalled or left within the body of `command`.
-    pub fn body_unread(command: &str) -> Self {
+    pub(crate) fn body_unread(command: &str) -> Self {
         match command {
             "PUB" | "DPUB" | "MPUB" => {
                 Self::fatal("E_BAD_MESSAGE", format!("{command} failed to read message body"))
@@ -161,17 +161,17 @@ impl ClientError {
     }
 
     /// The client stalled or left before the 4 bytes that say how many messages an `MPUB` holds.
-    pub fn message_count_unread() -> Self {
+    pub(crate) fn message_count_unread() -> Self {
         Self::fatal("E_BAD_BODY", "MPUB failed to read message count")
     }
 
     /// The client stalled or left before the length of message `index` (from 0) of an `MPUB`.
-    pub fn message_size_unread(index: u32) -> Self {
+    pub(crate) fn message_size_unread(index: u32) -> Self {
         Self::fatal("E_BAD_MESSAGE", format!("MPUB failed to read message({index}) body size"))
     }
 
     /// The body of `command` has a length of zero or less.
-    pub fn invalid_body_size(command: &str, size: i32) -> Self {
+    pub(crate) fn invalid_body_size(command: &str, size: i32) -> Self {
         match command {
             "PUB" | "DPUB" => {
                 Self::fatal("E_BAD_MESSAGE", format!("{command} invalid message body size {size}"))
@@ -181,12 +181,12 @@ impl ClientError {
     }
 
     /// The message count of an `MPUB` is zero, negative, or more than a body can hold.
-    pub fn invalid_message_count(count: i32) -> Self {
+    pub(crate) fn invalid_message_count(count: i32) -> Self {
         Self::fatal("E_BAD_BODY", format!("MPUB invalid message count {count}"))
     }
 
     /// Message `index` (from 0) of an `MPUB` has a length of zero or less.
-    pub fn invalid_message_size(index: u32, size: i32) -> Self {
+    pub(crate) fn invalid_message_size(index: u32, size: i32) -> Self {
         Self::fatal("E_BAD_MESSAGE", format!("MPUB invalid message({index}) body size {size}"))
     }
 
@@ -209,7 +209,7 @@ impl ClientError {
 /// Errors that only a node can detect: `IDENTIFY`, `SUB` and publishing.
 impl ClientError {
     /// The body of `IDENTIFY` is not JSON that Go would accept.
-    pub fn identify_json() -> Self {
+    pub(crate) fn identify_json() -> Self {
         Self::fatal("E_BAD_BODY", "IDENTIFY failed to decode JSON body")
     }
 
@@ -219,7 +219,7 @@ impl ClientError {
     }
 
     /// A value of `IDENTIFY` is out of bounds. `what` is nsqd's phrase for it, as in `sample rate`.
-    pub fn identify_value(what: &str, value: i64) -> Self {
+    pub(crate) fn identify_value(what: &str, value: i64) -> Self {
         Self::fatal("E_BAD_BODY", format!("IDENTIFY {what} ({value}) is invalid"))
     }
 

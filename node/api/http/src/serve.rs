@@ -353,7 +353,8 @@ mod tests {
                 let bodies = bodies.clone();
                 Box::pin(async move {
                     let (parts, body) = request.into_parts();
-                    let body = bodies.take(&parts.headers, body, 10, &reply::ApiError::too_large("TOO_BIG")).await;
+                    let body =
+                        bodies.take(&parts.headers, body, 10, &reply::ApiError::too_large("TOO_BIG")).await;
                     body.map(|body| reply::text(body.len().to_string())).into_response()
                 })
             });

@@ -58,7 +58,7 @@ pub use self::{
 
 /// The channel in which messages wait for the mesh, and the one for those that it has rejected.
 pub const CHANNEL: &str = "upstream";
-pub const DEAD_CHANNEL: &str = "upstream.dead";
+pub(crate) const DEAD_CHANNEL: &str = "upstream.dead";
 /// Most topics with a request under way.
 const REQUESTS_MAX: usize = 8;
 /// How often a stop looks whether all is forwarded.

@@ -54,14 +54,14 @@ impl Answers {
     }
 
     /// Wait for room to make an answer for a reader. Keep the result until that is [counted](Self::count).
-    pub async fn room_to_read(&self) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn room_to_read(&self) -> Option<SemaphorePermit<'_>> {
         let permit = self.for_readers.acquire().await.ok();
         self.until_room().await;
         permit
     }
 
     /// The same for a reader at another node.
-    pub async fn room_to_read_for_peer(&self) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn room_to_read_for_peer(&self) -> Option<SemaphorePermit<'_>> {
         self.for_peers.acquire().await.ok()
     }
 

@@ -83,7 +83,7 @@ impl Cause {
         }
     }
 
-    pub const fn holds_all(self) -> bool {
+    pub(crate) const fn holds_all(self) -> bool {
         matches!(self, Self::Unreachable | Self::Token)
     }
 }

@@ -104,7 +104,7 @@ impl Queues {
     }
 
     /// The errors of messages that have died in `source`. A node that does not respond, or cannot read, costs only its texts.
-    pub async fn last_errors(
+    pub(crate) async fn last_errors(
         &self,
         source: &Queue,
         ids: &[String],
