@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bruit_broker::{Charge, Policies, Refused, Route, When};
+use bruit_env::Ends;
 use bruit_queues::{PublishKind, Publisher};
 use bruit_wire::{
     TopicName,
@@ -57,7 +58,8 @@ async fn headers_count() {
 #[tokio::test]
 async fn headers_alone_may_be_too_large() {
     let node = Fixture::start().await;
-    let event = Request::post("/publish?topic=t").header("ce-specversion", "1.0");
+    let event =
+        Request::post("/publish?topic=t").extension(Ends::on_loopback(1)).header("ce-specversion", "1.0");
     let response = node.app.answer(event.body(Default::default()).unwrap()).await;
     assert_eq!(response.status(), StatusCode::PAYLOAD_TOO_LARGE);
 }

@@ -297,7 +297,7 @@ impl Losses {
     }
 }
 
-/// Asks a node for its part. The setting has been read, so it is in the words that every release knows.
+/// Asks a node for its part. The setting has been read already.
 struct PreviewRequest<'a>(&'a Setting);
 
 impl Request for PreviewRequest<'_> {
