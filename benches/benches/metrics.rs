@@ -56,7 +56,9 @@ fn start(percentiles: Vec<f64>) -> SocketAddr {
         };
         config.latency.percentiles = percentiles;
         let ready = |ready: &bruit_node::Ready| tell.send(ready.http_address.unwrap()).unwrap();
-        runtime.block_on(bruit_node::run(config, env, std::future::pending(), ready)).unwrap();
+        runtime
+            .block_on(bruit_node::run_with(config, Default::default(), env, std::future::pending(), ready))
+            .unwrap();
     });
     told.recv().unwrap()
 }

@@ -102,7 +102,9 @@ impl World {
             ..Config::default()
         };
         runtime.spawn(async {
-            bruit_node::run(config, env, std::future::pending(), |_| ()).await.unwrap();
+            bruit_node::run_with(config, Default::default(), env, std::future::pending(), |_| ())
+                .await
+                .unwrap();
         });
         let (publisher, consumer) = runtime.block_on(async {
             let publisher = Client::connect(&connect, |_| ()).await;

@@ -214,14 +214,12 @@ impl View {
         self.storages.get(&id).is_some_and(|said| said.is_stopping)
     }
 
-    /// Return what a member can do, or could when it last ran. `None` until it has said anything about itself.
-    #[must_use]
-    pub fn capabilities(&self, node: NodeId) -> Option<Capabilities> {
+    /// Return what a member can do, or could when it last ran. `None` until its status has come.
+    fn capabilities(&self, node: NodeId) -> Option<Capabilities> {
         if node == self.me {
             return Some(Capabilities::OWN);
         }
-        let announced = self.storages.get(&node).map(|said| said.capabilities);
-        announced.or_else(|| Some(Capabilities::of_release(&self.member(node)?.about.as_ref()?.version)))
+        self.storages.get(&node).map(|said| said.capabilities)
     }
 
     /// Whether a member is known to have a capability.

@@ -20,18 +20,12 @@ const SIZE_MIN: u64 = 1 << 20;
 
 /// Open the buffer in `dir`, for `size` bytes of messages and requests of up to `body_max` bytes.
 ///
-/// # Errors
-/// A sentence that says why it cannot be used.
-pub async fn open_buffer(env: &Env, dir: &Path, size: u64, body_max: usize) -> Result<LocalNode, String> {
-    open_buffer_with(env, dir, size, body_max, None).await
-}
-
-/// The same with another `segment_size`, for disks that are simulated in memory.
+/// `segment_size` is for disks that are simulated in memory.
 ///
 /// # Errors
-/// As [`open_buffer`].
+/// A sentence that says why it cannot be used.
 #[bruit_env::compiled_once]
-pub async fn open_buffer_with(
+pub async fn open_buffer(
     env: &Env,
     dir: &Path,
     size: u64,

@@ -42,7 +42,7 @@ impl Declare for Declarer {
             let name = Name::channel(queue.topic.clone(), queue.channel.clone());
             let policies = Vec::from_iter(declaration.policies.clone());
             let author = Author { name: AUTHOR.to_owned(), ..Author::default() };
-            let declared = queues.run_declaration(&name, &policies, declaration.is_forced, &author).await;
+            let declared = queues.declare(&name, &policies, declaration.is_forced, &author).await;
             for (key, value) in declared.map_err(|why| SourceError::Failed(why.to_string()))?.inherited {
                 tracing::warn!(
                     "{queue}: the default {key}='{value}' was declared elsewhere, and applies. An empty value removes it"

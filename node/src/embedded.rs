@@ -46,14 +46,6 @@ impl Embedded {
     ///
     /// # Errors
     /// Also if a file that the settings name is unusable.
-    pub async fn start_with(config: Config) -> Result<Self, RunError> {
-        Self::start_with_options(config, Options::default()).await
-    }
-
-    /// Start a node with `config` and `options`, which together are all settings.
-    ///
-    /// # Errors
-    /// Those of [`start_with`](Self::start_with).
     pub async fn start_with_options(mut config: Config, options: Options) -> Result<Self, RunError> {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         (config.tcp_address, config.http_address, config.https_address) = (any, Some(any), Some(any));

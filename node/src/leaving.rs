@@ -12,14 +12,14 @@ use std::{
 
 use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
-use bruit_config::{Config, Options};
+use bruit_config::Config;
 use bruit_env::{
     BoxFut, Env,
     exit::{Exit, Exiting},
 };
 use bruit_parts::NodeParts;
 use bruit_pull::Pulls;
-use bruit_push::{Declarations, Pushes};
+use bruit_push::Pushes;
 use bruit_relay::Relays;
 use bruit_replication::{
     Replication, Stop,
@@ -81,7 +81,6 @@ impl Deliveries {
     /// Begin to deliver, and have `replication` hand the deliveries over before the node leaves the mesh.
     pub(crate) fn start(
         config: &Config,
-        options: &Options,
         env: &Env,
         broker: &Arc<Broker>,
         mesh: &MeshHandle,
@@ -93,9 +92,8 @@ impl Deliveries {
         let pulls = Pulls::start(config, env, broker, &relays, mesh.node_id(), exiting);
         bruit_queues::establish_pulled(&pulls, mesh);
         let declarer = Arc::new(Declarer::default());
-        let declarations =
-            Declarations { entries: options.push_declarations.clone(), declarer: Arc::clone(&declarer) as _ };
-        let pushes = Pushes::start_with(config, Some(declarations), env, broker, mesh, &pulls, exiting);
+        let pushes =
+            Pushes::start(config, Some(Arc::clone(&declarer) as _), env, broker, mesh, &pulls, exiting);
         let deliveries = Self {
             broker: Arc::clone(broker),
             relays,

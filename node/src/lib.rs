@@ -1,6 +1,6 @@
 //! A bruit node: a message queue that speaks NSQ and keeps what it acknowledged.
 //!
-//! In reading order: [`run`] is the only wiring. [`bruit_env`] is the outside world. A message comes in through
+//! In reading order: [`run_with`] is the only wiring. [`bruit_env`] is the outside world. A message comes in through
 //! [`bruit_nsq`] or [`bruit_rest::http`], is staged in a topic of the [`bruit_broker`], is written to the [`bruit_journal`] by
 //! the broker's commit loop, and goes out through [`bruit_nsq`] again. The [`bruit_cluster`] finds other nodes and tells them
 //! what this node holds; messages of other nodes come through the [`bruit_relay`].
@@ -20,11 +20,11 @@ mod scope;
 mod storage;
 
 pub use self::{
-    buffer::{open_buffer, open_buffer_with},
+    buffer::open_buffer,
     data::DataError,
     embedded::Embedded,
     error::RunError,
-    running::{Ready, run, run_with},
+    running::{Ready, run_with},
 };
 pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard};
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};

@@ -17,7 +17,7 @@ use bruit_journal::RecoveryReport;
 use bruit_layers::{TlsAcceptor, follow_certificate};
 use bruit_lookupd::Registry;
 use bruit_monitor::{health, statsd, watch::Watch};
-use bruit_nsq::{Parts, ServerFacts, serve_routed};
+use bruit_nsq::{Parts, ServerFacts, serve};
 use bruit_parts::NodeParts;
 use bruit_queues::Queues;
 use bruit_replication::{
@@ -73,23 +73,10 @@ pub struct Ready {
 /// write what was received. `ready` is called once, when the node serves. One that turns out to be a clone stops, and starts
 /// again on the same ports under another id. One whose host gets another address does the same, and keeps its id.
 ///
-/// Polled on the data plane's runtime.
+/// Polled on the data plane's runtime. Simulation and production both come through here.
 ///
 /// # Errors
 /// The data directory or an address cannot be used, or a bug ended the commit loop.
-pub fn run<'a>(
-    config: Config,
-    env: Env,
-    shutdown: impl Future<Output = ()> + Send + 'a,
-    ready: impl FnOnce(&Ready) + Send + 'a,
-) -> BoxFut<'a, Result<(), RunError>> {
-    run_with(config, Options::default(), env, shutdown, ready)
-}
-
-/// [`run`] a node with `options` too. Simulation and production both come through here.
-///
-/// # Errors
-/// Those of [`run`].
 pub fn run_with<'a>(
     config: Config,
     options: Options,
@@ -273,7 +260,7 @@ pub(crate) async fn start(
         retired: stays_retired(&config, &env).await.map_err(unreadable)?,
     };
     let bruit_cluster::Started { handle: mesh, ready: mesh_ready, broadcast_addresses, ended: parted } =
-        bruit_cluster::start_at(joining, Some(address), data.previous_generation, &mesh_exiting).await?;
+        bruit_cluster::start(joining, Some(address), data.previous_generation, &mesh_exiting).await?;
     drain::resume(&env, &config.data_path, &broker, &mesh).await.map_err(unreadable)?;
     let statsd_host = config.broadcast_address().to_owned();
     config.broadcast_addresses = broadcast_addresses;
@@ -282,11 +269,11 @@ pub(crate) async fn start(
     mesh.announce_admission(gatekeeper.gate.admission());
     // Before anybody can consume.
     follow_policies(&config, &env, &broker, &mesh, &exiting).await;
-    let replication = Replication::start_with(&config, options, &env, &broker, &mesh, mesh_exiting);
+    let replication = Replication::start(&config, options, &env, &broker, &mesh, mesh_exiting);
     let replication = replication.await.map_err(unreadable)?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
     let homes = Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);
-    let deliveries = Deliveries::start(&config, options, &env, &broker, &mesh, &replication, &exiting);
+    let deliveries = Deliveries::start(&config, &env, &broker, &mesh, &replication, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     let config = Arc::new(config);
     let watch =
@@ -356,7 +343,7 @@ async fn open_auth(
     exiting: &Exiting,
 ) -> Result<Option<Arc<Auth>>, RunError> {
     let options = options.auth(Some(config.data_path.clone()));
-    Ok(Auth::open_with(&config.auth, &options, config.tls.root_ca.as_deref(), env, exiting.clone()).await?)
+    Ok(Auth::open(&config.auth, &options, config.tls.root_ca.as_deref(), env, exiting.clone()).await?)
 }
 
 /// Serve NSQ's clients until the node exits. Their port stays open while the result is kept.
@@ -365,7 +352,7 @@ fn serve_tcp(tcp: Box<dyn Listener>, queues: &Queues, facts: Arc<ServerFacts>, e
     let (port_exit, port_exiting) = exit::channel();
     let tcp = client_port::keep_open(tcp, &env, exiting.clone(), port_exiting);
     let (parts, router) = (Parts { broker, relays, mesh, homes }, Arc::clone(&queues.router));
-    env.spawn.spawn(Box::pin(serve_routed(tcp, parts, router, facts, env.clone(), exiting.clone())));
+    env.spawn.spawn(Box::pin(serve(tcp, parts, router, facts, env.clone(), exiting.clone())));
     port_exit
 }
 

@@ -29,21 +29,18 @@ struct Scoped {
     inner: Arc<dyn Spawn>,
     scope: Scope,
     origin: Instant,
-    requests: Option<Arc<dyn Spawn>>,
-    gossip: Option<Arc<dyn Spawn>>,
 }
 
 impl Scope {
     /// An environment whose tasks belong to this scope.
     pub(crate) fn enclose(&self, env: Env) -> Env {
         let origin = Instant::now();
-        let scoped = |inner| Scoped { inner, scope: self.clone(), origin, requests: None, gossip: None };
-        let wrap = |inner| Arc::new(scoped(inner)) as Arc<dyn Spawn>;
-        let (requests, gossip) =
-            (env.background.for_requests().map(wrap), env.background.for_gossip().map(wrap));
+        let wrap = |inner| Arc::new(Scoped { inner, scope: self.clone(), origin }) as Arc<dyn Spawn>;
         Env {
             spawn: wrap(env.spawn),
-            background: Arc::new(Scoped { requests, gossip, ..scoped(env.background) }),
+            background: wrap(env.background),
+            requests: env.requests.map(wrap),
+            gossip: env.gossip.map(wrap),
             queries: env.queries.map(wrap),
             client_threads: env.client_threads.map(wrap),
             ..env
@@ -79,14 +76,6 @@ impl Spawn for Scoped {
             run.await;
             drop((task, tally));
         }));
-    }
-
-    fn for_requests(&self) -> Option<Arc<dyn Spawn>> {
-        self.requests.clone()
-    }
-
-    fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
-        self.gossip.clone()
     }
 
     fn origin(&self) -> Option<Instant> {

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bruit_broker::Refused;
 use bruit_client::{
-    Client, node_address,
+    Client,
+    nodes::node_address,
     response::{is_from_node, refusal},
 };
 use bruit_config::Config;
@@ -49,7 +50,7 @@ impl Node {
 
     async fn start_with(config: Config) -> Self {
         let http = HttpClient::new(&real::env(Handle::current(), Handle::current()), Default::default());
-        Self { embedded: Embedded::start_with(config).await.unwrap(), http }
+        Self { embedded: Embedded::start_with_options(config, Default::default()).await.unwrap(), http }
     }
 
     /// The `target` is a path with its query, or an action of SQS.

@@ -14,7 +14,7 @@ use crate::{
     nodes::{Node, Status},
 };
 
-/// The arguments of [`bruit_node::run`] for one process of the node.
+/// The arguments of [`bruit_node::run_with`] for one process of the node.
 #[derive(Debug)]
 pub struct Process {
     /// Its configuration.
@@ -81,5 +81,7 @@ pub(crate) fn host(
 /// Run the real node.
 pub fn bruit(process: Process) -> Life {
     let Process { config, env, stopped, node } = process;
-    Box::pin(async move { Ok(bruit_node::run(config, env, stopped.pass(), |_| node.serves()).await?) })
+    Box::pin(async move {
+        Ok(bruit_node::run_with(config, Default::default(), env, stopped.pass(), |_| node.serves()).await?)
+    })
 }

@@ -25,8 +25,7 @@ mod lie {
     pub(super) const SHOUTS: u8 = 4;
     pub(super) const PANICS: u8 = 5;
     pub(super) const LEAVES_CHANNELS_OUT: u8 = 6;
-    pub(super) const RUNS_PARTS_TOGETHER: u8 = 7;
-    pub(super) const MISSES_NOTES: u8 = 8;
+    pub(super) const MISSES_NOTES: u8 = 7;
 }
 
 /// The mesh, broken in one way.
@@ -75,12 +74,6 @@ impl<const LIE: u8> Software for Liar<LIE> {
             }
             Output::Send { to, .. } if LIE == lie::SHOUTS => {
                 Some(Output::Send { to, datagram: Bytes::from(vec![0; DATAGRAM_MAX + 1]) })
-            }
-            Output::Send { to, datagram } if LIE == lie::RUNS_PARTS_TOGETHER => {
-                // Leave out the length that ends the first part.
-                let read = first::datagram(&datagram).unwrap_or(datagram.len());
-                let later = datagram.get(read + 2..).unwrap_or_default();
-                Some(Output::Send { to, datagram: [&datagram[..read], later].concat().into() })
             }
             output => Some(output),
         }
@@ -186,11 +179,6 @@ fn who_takes_the_living_for_dead_is_found_out() {
 #[test]
 fn who_sends_more_than_fits_is_found_out() {
     assert_found::<{ lie::SHOUTS }>("calm", &["MTU"]);
-}
-
-#[test]
-fn who_runs_the_parts_of_a_datagram_together_is_found_out() {
-    assert_found::<{ lie::RUNS_PARTS_TOGETHER }>("upgrade", &["DEAF"]);
 }
 
 #[test]

@@ -144,8 +144,7 @@ fn package(folder: &str) -> String {
 
 #[test]
 fn a_crate_is_called_what_its_folder_is_called() {
-    // The program's package has the program's name, because users install it by that.
-    let folders = crates().into_iter().filter(|folder| folder != "node/cli");
+    let folders = crates().into_iter();
     let misnamed = folders.filter(|folder| folder.rsplit('/').next() != Some(&package(folder)));
     assert_none(&Vec::from_iter(misnamed), "name the package `bruit-` and its folder");
 }

@@ -1,128 +1,45 @@
-//! What a node can do, for features that need more than one node.
+//! What a node can do that the last release cannot. This is where 0.8.0 meets 0.7.0.
 //!
-//! A node announces its capabilities in a note of the catalogue. Code asks for a capability, and never for a version: only
-//! [`Capabilities::of_release`] knows what versions mean.
+//! A node announces its capabilities in its status. Code asks for one, and never for a version.
+//!
+//! **Once no member can run 0.7.0,** move the bits of [`Capability`] into [`COMMON`], and delete what the compiler then names. Raise
+//! the version in `About::is_outdated` (`gossip/src/event.rs`), and in the remedy of `gossip/src/mesh/outdated.rs`. These can go
+//! too, although they ask for no capability:
+//!
+//! | where | what 0.7.0 does |
+//! |---|---|
+//! | `gossip/src/view.rs`, `admission` | It does not say whom it serves |
+//! | `gossip/src/mesh/exchange.rs`, `IMPLIED_CHANNELS` | It lists all channels for a peer that does not send this |
+//! | `gossip/src/replay.rs` | It may seal a packet twice, with a short and a long generation |
+//! | `node/mesh/cluster/src/changes/deletion_news.rs` | It sends deletions this way while it remembers a member of 0.2.0 |
+//! | `node/mesh/homes/src/messages.rs`, `Backlogs` | It asks this while it lacks a peer's status |
+//! | `node/mesh/replication/control/src/inbound.rs`, `Offer::owners` | It offers several owners on one stream to such a peer |
+//! | `node/mesh/relay/src/resume/messages.rs` | It may open a link without `listening` |
+//! | `node/api/rest`, `only` in the responses of `/messages` | Its commands fail without it |
+//! | `sim/plans/src/plan/homes.rs`, `sim/plans/src/audit/departures.rs` | The checks expect less of a plan that has its binary |
+//! | `node/cli/tools/src/operate/upgrade.rs` | `bruit config check` asks it what the upgrade changes |
+//! | `node/settings/src/auth.rs`, `take_removed` | It has settings that are now refused with their remedy |
 
-/// Something that not every release can do. The values are bit positions on the wire, and are never reused.
+/// Something that not every member can do. The values are bit positions on the wire, and are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Capability {
-    /// It keeps the headers of messages, also in copies.
-    Headers = 0,
-    /// It speaks SQS's API, and answers what other nodes ask for that.
-    Sqs = 1,
-    /// As a replica, it takes a stream for each owner, and leaves an owner to the node that serves it already.
-    Lanes = 2,
-    /// It has findings that stay until a user dismisses them.
-    Dismissals = 3,
-    /// It decides removals and beginnings once, as positions, and answers the barrier.
-    Positions = 4,
-    /// It tells its time, and whether it has the mesh's policies, on a stream for that purpose.
-    Clock = 5,
-    /// It tells which channels it consumes, opens links when it is invited, and invites others.
-    Invitations = 6,
-    /// It follows the policy `home`: it forwards publishes to the home of their topic, and can be one.
-    Homes = 7,
-    /// It follows the policies `rate` and `concurrency`, and can divide them among the nodes.
-    Throttles = 8,
-    /// It follows the policies `priority` and `fair`.
-    Sorting = 9,
-    /// It follows routes, and the policies `store` and `dead-to`.
-    Routes = 10,
-    /// It selects messages by conditions, finds them, and cancels scheduled ones.
-    Search = 11,
-    /// It tells which keys have unfinished messages of earlier homes, and holds later messages back during a replay.
-    Clearances = 12,
-    /// It never takes a moved dead letter for a repeat under the policy `dedupe`.
-    MovedLetters = 13,
-    /// It selects messages by `!=`, `<` and `>`.
-    Comparisons = 14,
-    /// It follows the default policies that applications declare.
-    Defaults = 15,
-    /// It makes delayed messages due on request, and tells the errors of retries.
-    Promotion = 16,
-    /// It follows the policy `quota`.
-    Quotas = 17,
-    /// It searches for a comparison and for its text in one pass.
-    Alternatives = 18,
-    /// It promotes retries without the scheduled messages, and counts the two apart.
-    RetryPromotion = 19,
-    /// As a replica, it reads its copies back when their server retires.
-    ReadBack = 20,
-    /// It tells the others how long ago it has changed a policy, and goes by what they tell it.
-    Ages = 22,
-    /// It takes the reports of buffering sidecars, and shares them with other nodes.
-    Buffers = 23,
-    /// It saves its catalogue when a retiring node asks for that.
-    Saving = 24,
-    /// It knows that a node has the durable channels of its topics, and needs no list of them.
-    ImpliedChannels = 27,
-    /// It follows the policies `unused` and `unclaimed`, and tells when its channels were last used.
-    UnusedChannels = 30,
-    /// As a server, it responds to a replica that stops, and then does not count on it.
-    Stops = 31,
     /// It gives topics with `order` or `dedupe` a home, and votes on homes.
     ImpliedHomes = 33,
     /// It looks for the messages that a node has left behind as it stopped.
     LeftBehind = 34,
 }
 
+/// The bits of what every member can do. They have to be announced: 0.7.0 takes a peer without them for one that knows no
+/// positions, and then empties and deletes by the clock, which can lose messages.
+const COMMON: u64 = 0xc9df_ffff;
+
 /// A set of capabilities. It may contain some that this version does not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capabilities(u64);
 
 impl Capabilities {
-    /// What 0.1.0 can do.
-    pub const NONE: Self = Self(0);
-    /// What 0.2.0 can do. It writes a note, but lists nothing there.
-    pub const OF_0_2: Self = Self::NONE
-        .with(Capability::Headers)
-        .with(Capability::Sqs)
-        .with(Capability::Lanes)
-        .with(Capability::Dismissals);
-    /// What every release can do that announces its capabilities.
-    const OF_0_3: Self = Self::OF_0_2
-        .with(Capability::Positions)
-        .with(Capability::Clock)
-        .with(Capability::Invitations)
-        .with(Capability::Homes)
-        .with(Capability::Throttles)
-        .with(Capability::Sorting)
-        .with(Capability::Routes)
-        .with(Capability::Search);
-    /// What this node announces. New capabilities are added here, and not above.
-    pub const OWN: Self = Self::OF_0_3
-        .with(Capability::Clearances)
-        .with(Capability::MovedLetters)
-        .with(Capability::Comparisons)
-        .with(Capability::Defaults)
-        .with(Capability::Promotion)
-        .with(Capability::Quotas)
-        .with(Capability::Alternatives)
-        .with(Capability::RetryPromotion)
-        .with(Capability::ReadBack)
-        .with(Capability::Ages)
-        .with(Capability::Buffers)
-        .with(Capability::ImpliedChannels)
-        .with(Capability::UnusedChannels)
-        .with(Capability::Stops)
-        .with(Capability::ImpliedHomes)
-        .with(Capability::LeftBehind)
-        .with(Capability::Saving);
-
-    /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
-    #[must_use]
-    pub fn of_release(version: &str) -> Self {
-        if version.starts_with("0.1.") {
-            Self::NONE
-        } else if version.starts_with("0.2.") {
-            Self::OF_0_2
-        } else if ["0.0.", "0.3.", "0.4.", "0.5."].iter().any(|release| version.starts_with(release)) {
-            Self::OF_0_3
-        } else {
-            Self::OF_0_3.with(Capability::ImpliedChannels).with(Capability::UnusedChannels)
-        }
-    }
+    /// What this node announces.
+    pub const OWN: Self = Self(COMMON).with(Capability::ImpliedHomes).with(Capability::LeftBehind);
 
     /// Whether the set contains `capability`.
     #[must_use]
@@ -142,5 +59,17 @@ impl Capabilities {
     #[must_use]
     pub const fn to_bytes(self) -> [u8; 8] {
         self.0.to_le_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_bit_that_the_last_release_asks_for_is_announced() {
+        let asked = (0..=20).chain([22, 23, 24, 27, 30, 31]);
+        assert_eq!(asked.fold(0, |all, bit| all | 1 << bit), COMMON);
+        assert_eq!(Capabilities::OWN.0 & COMMON, COMMON);
     }
 }

@@ -10,13 +10,13 @@ use crate::TopicName;
 /// The answer to bruit's own `/mesh/entrances`: where a client can go if its node fails.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NamedEntrances {
+pub struct Entrances {
     /// The node that has answered.
-    pub node: NamedEntrance,
+    pub node: Entrance,
     /// The id of `node`, for `mesh_of` in IDENTIFY.
     pub node_id: Option<String>,
     /// A few others, those in the client's zone first.
-    pub others: Vec<NamedEntrance>,
+    pub others: Vec<Entrance>,
     pub reached: Reached,
 }
 
@@ -34,19 +34,12 @@ pub enum Reached {
     Indirectly,
 }
 
-/// An [`Entrance`] with the id of its node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NamedEntrance {
-    /// For the header `Bruit-Mesh-Of`.
-    pub id: Option<String>,
-    #[serde(flatten)]
-    pub entrance: Entrance,
-}
-
 /// Where a node takes clients. A port that it lacks is 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Entrance {
+    /// For the header `Bruit-Mesh-Of`.
+    pub id: Option<String>,
     pub host: String,
     pub tcp_port: u16,
     pub http_port: u16,

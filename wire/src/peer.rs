@@ -22,12 +22,6 @@ use std::ops::RangeInclusive;
 pub const VERSIONS: RangeInclusive<u8> = 1..=5;
 /// The lowest version of any member.
 pub const MEMBERS_SPEAK: u8 = 5;
-/// The version that brought headers and rejections.
-pub const SIDECAR: u8 = 3;
-/// The version with which deliveries outlast their link.
-pub const LEASES: u8 = 4;
-/// The version with which streams can move.
-pub const MOVES: u8 = 5;
 
 /// Version of the hello.
 const VERSION: u8 = 1;

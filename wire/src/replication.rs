@@ -53,8 +53,6 @@ pub enum Frame {
         generation: u64,
         /// Whose messages the server sends on behalf of: its own id, and the ids of those whose copies it serves.
         owners: Vec<u64>,
-        /// Flag 1, which every server sets.
-        is_current: bool,
     },
     /// The server's first frame on a stream for one absent owner.
     OpenFor {
@@ -110,12 +108,12 @@ impl Frame {
     /// Append the frame. The content of records has to follow.
     pub fn put(&self, out: &mut Vec<u8>) {
         let (kind, content, more) = match self {
-            Self::Open { generation, owners, is_current } => {
+            Self::Open { generation, owners } => {
                 let mut content = vec![VERSION];
                 content.extend_from_slice(&generation.to_le_bytes());
                 content.extend(words(owners));
-                // The flags are what is too short for another owner.
-                content.extend(is_current.then_some(1));
+                // The flags are what is too short for another owner. Flag 1 is always set.
+                content.push(1);
                 (1, content, 0)
             }
             Self::Records { stamp, len } => (2, stamp.to_le_bytes().to_vec(), *len),
@@ -188,8 +186,7 @@ impl Frame {
     fn open(content: &[u8]) -> Option<Self> {
         let (&VERSION, content) = content.split_first()? else { return None };
         let (generation, owners) = content.split_first_chunk()?;
-        let (generation, is_current) = (u64::from_le_bytes(*generation), has_flag(owners.as_chunks::<8>().1));
-        Some(Self::Open { generation, owners: numbers(owners), is_current })
+        Some(Self::Open { generation: u64::from_le_bytes(*generation), owners: numbers(owners) })
     }
 }
 
@@ -219,12 +216,12 @@ mod tests {
     fn golden_frames() {
         let golden: [(Frame, &[u8]); 16] = [
             (
-                Frame::Open { generation: 2, owners: vec![1, 3], is_current: false },
-                b"\x01\x19\0\0\0\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0",
+                Frame::Open { generation: 2, owners: vec![1, 3] },
+                b"\x01\x1a\0\0\0\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x01",
             ),
             (Frame::Records { stamp: 7, len: 3 }, b"\x02\x0b\0\0\0\x07\0\0\0\0\0\0\0"),
             (
-                Frame::Open { generation: 2, owners: vec![1], is_current: true },
+                Frame::Open { generation: 2, owners: vec![1] },
                 b"\x01\x12\0\0\0\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01",
             ),
             (

@@ -300,7 +300,7 @@ mod tests {
         };
         hearer.hear_note(NOW, &teller.announce_storage(NOW, 3, storage).unwrap().1);
         assert_eq!(seen(&hearer, 3, None), [true, false]);
-        assert_eq!(seen(&hearer, 4, Some("0.7.0")), [false, true], "it was rolled back");
+        assert_eq!(seen(&hearer, 4, Some("0.7.0")), [false, false], "it may have been rolled back");
 
         hearer.write_storage(NOW, node, b"\x05\0\0\0\0\0\0\0\x01");
         assert_eq!(seen(&hearer, 5, None), [false, true], "a note that ends early");

@@ -6,13 +6,13 @@ use super::View;
 use crate::{Capability, NodeId};
 
 impl View {
-    /// Whether a member has said that it gives no implied homes. What is assumed of a member before its status arrives does not
-    /// count, and neither does one that is [turned away](crate::Outdated): it cannot come back as it is.
+    /// Whether a member has said that it gives no implied homes. One that is [turned away](crate::Outdated) does not count: it
+    /// cannot come back as it is.
     #[must_use]
     pub fn predates_implied_homes(&self, node: NodeId) -> bool {
         let is_outdated =
             || self.member(node).and_then(|it| it.about.as_ref()).is_some_and(|it| it.is_outdated());
-        self.storages.contains_key(&node) && self.lacks(node, Capability::ImpliedHomes) && !is_outdated()
+        self.lacks(node, Capability::ImpliedHomes) && !is_outdated()
     }
 
     /// Return the topics whose channels may differ between this view and another. Some may come twice.

@@ -112,7 +112,6 @@ fn arg(setting: &'static Setting, defaults: &Config) -> Arg {
     let default = match setting.effect {
         Effect::Applied { show, .. } => show(defaults),
         Effect::Option { show, .. } => show(&Options::default()),
-        Effect::Both { show, .. } => show(defaults, &Options::default()),
         Effect::Secret { .. } => String::new(),
         Effect::Ignored(_) | Effect::Removed => return arg.hide(true),
     };

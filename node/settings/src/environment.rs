@@ -75,7 +75,6 @@ fn turns_off(setting: &Setting, defaults: &Config) -> bool {
             let mut changed = Options::default();
             apply(&mut changed, "").is_ok() && show(&changed) != show(&Options::default())
         }
-        Effect::Both { show, .. } => !show(defaults, &Options::default()).is_empty(),
         Effect::Secret { .. } | Effect::Ignored(_) | Effect::Removed => false,
     }
 }

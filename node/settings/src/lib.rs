@@ -37,7 +37,7 @@ pub use self::{
     form::{address, log_level},
     mesh::{parse_secret, read_secret},
     persona::Persona,
-    push::PushEntries,
+    push::parse_pushes,
 };
 
 /// Longest settings file, bytes.
@@ -198,35 +198,6 @@ impl Settings {
     }
 }
 
-/// [`Settings`] with their options apart.
-#[derive(Debug)]
-pub struct Resolved {
-    pub settings: Settings,
-    pub options: Options,
-}
-
-impl Resolved {
-    /// # Errors
-    /// As [`Settings::from_flags`].
-    pub fn from_flags(
-        persona: Persona,
-        flags: &Flags,
-        environment: impl Iterator<Item = (OsString, OsString)>,
-    ) -> Result<Self, SettingsError> {
-        Settings::from_flags(persona, flags, environment).map(Self::of)
-    }
-
-    /// # Errors
-    /// As [`Settings::from_files`].
-    pub fn from_files(defaults: Config, files: &[(&str, &str)]) -> Result<Self, SettingsError> {
-        Settings::from_files(defaults, files).map(Self::of)
-    }
-
-    fn of(mut settings: Settings) -> Self {
-        Self { options: std::mem::take(&mut settings.options), settings }
-    }
-}
-
 /// Settings with which a node may not start.
 #[derive(Debug)]
 pub struct Inspected {
@@ -294,9 +265,6 @@ fn apply(
             Effect::Option { apply, .. } => {
                 problems.extend(apply(&mut options, &given.text).err().map(refusal))
             }
-            Effect::Both { apply, .. } => {
-                problems.extend(apply(&mut config, &mut options, &given.text).err().map(refusal))
-            }
             Effect::Ignored(_) if setting.shape == Shape::Switch && !given.is_switch() => {
                 problems.push(format!("{name}: {:?} is neither true nor false", given.text));
             }
@@ -326,7 +294,6 @@ fn rows(config: &Config, options: &Options, texts: &Texts) -> Vec<Row> {
         let value = match setting.effect {
             Effect::Applied { show, .. } => show(config),
             Effect::Option { show, .. } => show(options),
-            Effect::Both { show, .. } => show(config, options),
             // A setting that cannot be a flag has a row only if it is given: `--help` does not list it either.
             Effect::Secret { .. } if given.is_none() && setting.shape == Shape::Hidden => continue,
             Effect::Secret { show, .. } => given.map(|given| show(&given.text)).unwrap_or_default(),

@@ -3,7 +3,7 @@
 mod declaration;
 
 use bruit_access::http_client::Url;
-use bruit_config::{Config, Options, PushDeclaration, PushTarget};
+use bruit_config::{Config, PushDeclaration, PushTarget};
 use bruit_wire::{ChannelName, is_valid_name};
 use toml::de::DeValue;
 
@@ -17,59 +17,40 @@ const ENTRY_END: char = '\0';
 
 const EXAMPLE: &str = "orders/billing=http://127.0.0.1:8080/orders";
 
-/// The entries of `--push`.
-#[derive(Debug, Default)]
-pub struct PushEntries {
-    pub targets: Vec<PushTarget>,
-    /// Of those that have policies.
-    pub declarations: Vec<PushDeclaration>,
-}
-
-impl PushEntries {
-    /// Parse `TOPIC/CHANNEL=URL`, separated by commas. Each may be followed by ` concurrency=N`, ` health=URL`,
-    /// ` content-type=TYPE` and policies.
-    ///
-    /// # Errors
-    /// What is wrong with which entry. It quotes no URL.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let mut all = Self::default();
-        for (index, entry) in entries(&declaration::with_values_as_words(text)).iter().enumerate() {
-            let (target, declaration) =
-                parse_entry(entry).map_err(|problem| format!("entry {} {problem}", index + 1))?;
-            if all
-                .targets
-                .iter()
-                .any(|known| (&known.topic, &known.channel) == (&target.topic, &target.channel))
-            {
-                return Err(format!(
-                    "names {}/{} twice: give each application a channel of its own",
-                    target.topic, target.channel
-                ));
-            }
-            all.targets.push(target);
-            if !declaration.policies.is_empty() {
-                all.declarations.push(declaration);
-            }
+/// Parse the entries of `--push`: `TOPIC/CHANNEL=URL`, separated by commas. Each may be followed by ` concurrency=N`,
+/// ` health=URL`, ` content-type=TYPE` and policies.
+///
+/// # Errors
+/// What is wrong with which entry. It quotes no URL.
+pub fn parse_pushes(text: &str) -> Result<Vec<PushTarget>, String> {
+    let mut targets: Vec<PushTarget> = Vec::new();
+    for (index, entry) in entries(&declaration::with_values_as_words(text)).iter().enumerate() {
+        let target = parse_entry(entry).map_err(|problem| format!("entry {} {problem}", index + 1))?;
+        if targets.iter().any(|known| (&known.topic, &known.channel) == (&target.topic, &target.channel)) {
+            return Err(format!(
+                "names {}/{} twice: give each application a channel of its own",
+                target.topic, target.channel
+            ));
         }
-        Ok(all)
+        targets.push(target);
     }
+    Ok(targets)
 }
 
-pub(super) fn apply(config: &mut Config, options: &mut Options, text: &str) -> Result<(), String> {
-    let PushEntries { targets, declarations } = PushEntries::parse(text)?;
-    (config.push, options.push_declarations) = (targets, declarations);
+pub(super) fn apply(config: &mut Config, text: &str) -> Result<(), String> {
+    config.push = parse_pushes(text)?;
     Ok(())
 }
 
-pub(super) fn show(config: &Config, options: &Options) -> String {
+pub(super) fn show(config: &Config) -> String {
     // Whoever hides the secrets of a setting takes what follows a comma for another value.
     let shown = |url: &Url| url.for_its_author().replace(',', "%2C");
     let show = |target: &PushTarget| {
-        let PushTarget { topic, channel, url, concurrency, health, content_type } = target;
+        let PushTarget { topic, channel, url, concurrency, health, content_type, declaration } = target;
         let health = health.as_ref().map(|url| format!(" health={}", shown(url))).unwrap_or_default();
         let content_type = content_type.as_ref().map(|it| format!(" content-type={it}")).unwrap_or_default();
-        let declared = options.push_declarations.iter().find(|it| it.belongs_to(target));
-        let policies = declared.map(declaration::show).unwrap_or_default();
+        let policies =
+            if declaration.policies.is_empty() { String::new() } else { declaration::show(declaration) };
         format!("{topic}/{channel}={} concurrency={concurrency}{health}{content_type}{policies}", shown(url))
     };
     Vec::from_iter(config.push.iter().map(show)).join(",")
@@ -97,7 +78,7 @@ fn entries(text: &str) -> Vec<String> {
     entries
 }
 
-fn parse_entry(entry: &str) -> Result<(PushTarget, PushDeclaration), String> {
+fn parse_entry(entry: &str) -> Result<PushTarget, String> {
     let parts =
         entry.split_once('=').and_then(|(queue, rest)| Some((queue.trim().split_once('/')?, rest.trim())));
     let ((topic, channel), rest) =
@@ -110,18 +91,14 @@ fn parse_entry(entry: &str) -> Result<(PushTarget, PushDeclaration), String> {
     let url = Url::parse(words.next().unwrap_or_default())
         .ok_or_else(|| format!("has no valid URL: begin it with http:// or https://, as in {EXAMPLE}"))?;
     let (topic, concurrency) = (topic.to_owned(), CONCURRENCY);
-    let mut declared = PushDeclaration {
-        topic: topic.clone(),
-        channel: channel.clone(),
-        policies: Default::default(),
-        is_forced: false,
-    };
-    let mut target = PushTarget { topic, channel, url, concurrency, health: None, content_type: None };
-    words.try_for_each(|option| set_option(&mut target, &mut declared, option))?;
-    Ok((target, declared))
+    let declaration = PushDeclaration::default();
+    let mut target =
+        PushTarget { topic, channel, url, concurrency, health: None, content_type: None, declaration };
+    words.try_for_each(|option| set_option(&mut target, option))?;
+    Ok(target)
 }
 
-fn set_option(target: &mut PushTarget, declared: &mut PushDeclaration, option: &str) -> Result<(), String> {
+fn set_option(target: &mut PushTarget, option: &str) -> Result<(), String> {
     match option.split_once('=') {
         Some(("concurrency", number)) => {
             let number = number.parse().ok().filter(|number| (1..=CONCURRENCY_MAX).contains(number));
@@ -138,12 +115,12 @@ fn set_option(target: &mut PushTarget, declared: &mut PushDeclaration, option: &
             }
             target.content_type = Some(name.to_owned());
         }
-        Some((key, value)) if declaration::has_key(key) => declaration::set(declared, key, value)?,
+        Some((key, value)) if declaration::has_key(key) => declaration::set(target, key, value)?,
         _ => {
             return Err(format!(
                 "has {}, but may have only concurrency=N, health=URL and content-type=TYPE behind its URL, and KEY=VALUE or \
                  KEY=\"A VALUE\" for {}",
-                describe_unknown(option, !declared.policies.is_empty()),
+                describe_unknown(option, !target.declaration.policies.is_empty()),
                 declaration::keys()
             ));
         }
@@ -208,7 +185,7 @@ pub(super) fn of_entry(queue: &str, value: &DeValue<'_>) -> Result<String, Strin
 
 #[cfg(test)]
 mod tests {
-    use super::PushEntries;
+    use super::parse_pushes;
     use crate::{Config, Settings};
 
     fn read(content: &str) -> Result<Settings, String> {
@@ -258,9 +235,10 @@ mod tests {
         let flag = format!(
             "a/b=http://a/?x=1,2 only={only:?} concurrency=4 channel-concurrency=9 rate= force=true,c/d=http://c/"
         );
-        let PushEntries { targets, declarations } = PushEntries::parse(&flag).unwrap();
+        let targets = parse_pushes(&flag).unwrap();
         assert_eq!(Vec::from_iter(targets.iter().map(|it| it.concurrency)), [4, 16]);
-        let [declared] = &declarations[..] else { panic!("{declarations:?}") };
+        let declared = &targets[0].declaration;
+        assert!(targets[1].declaration.policies.is_empty());
         let policies = Vec::from_iter(declared.policies.iter().map(|(key, value)| (*key, value.as_str())));
         assert_eq!(policies, [("concurrency", "9"), ("only", only), ("rate", "")]);
         assert!(declared.is_forced);
@@ -268,17 +246,16 @@ mod tests {
         let table = format!(
             "[push.'a/b']\nurl = 'http://a/'\nonly = '{only}'\nchannel_concurrency = 9\nrate = ''\nforce = true"
         );
-        let Settings { config, options, .. } =
-            Settings::from_files(Config::default(), &[("f", &table)]).unwrap();
-        assert_eq!(options.push_declarations, declarations);
-        let shown = super::show(&config, &options);
-        assert_eq!(PushEntries::parse(&shown).unwrap().declarations, declarations);
+        let Settings { config, .. } = Settings::from_files(Config::default(), &[("f", &table)]).unwrap();
+        assert_eq!(&config.push[0].declaration, declared);
+        let shown = super::show(&config);
+        assert_eq!(&parse_pushes(&shown).unwrap()[0].declaration, declared);
     }
 
     #[test]
     fn quotes_mean_nothing_outside_of_policies() {
         let text = r#"a/b=http://a/only="x,c/d=http://c/ content-type=text/csv;charset="utf-8""#;
-        let targets = PushEntries::parse(text).unwrap().targets;
+        let targets = parse_pushes(text).unwrap();
         assert_eq!(targets[1].content_type.as_deref(), Some(r#"text/csv;charset="utf-8""#));
     }
 
@@ -300,7 +277,7 @@ mod tests {
             ("a/b", "order=all fair=\"by header:t\"", "only one of"),
             ("a/b#ephemeral", "lease=1s", "#ephemeral"),
         ] {
-            let error = PushEntries::parse(&format!("{queue}=http://a/ {options}")).unwrap_err();
+            let error = parse_pushes(&format!("{queue}=http://a/ {options}")).unwrap_err();
             assert!(error.contains(why) && !error.contains("SECRET"), "{options}: {error}");
         }
     }

@@ -66,13 +66,6 @@ pub(super) enum Effect {
         /// Show the current value.
         show: fn(&Options) -> String,
     },
-    /// The setting changes both.
-    Both {
-        /// Parse the text and set the values.
-        apply: fn(&mut Config, &mut Options, &str) -> Result<(), String>,
-        /// Show the current values.
-        show: fn(&Config, &Options) -> String,
-    },
     /// The setting gives the cluster's secret, which is never shown.
     Secret {
         /// Get the secret from the text. Errors never contain the secret.
@@ -299,7 +292,7 @@ pub(super) static SETTINGS: &[Setting] = &[
     Setting { name: "push", value_name: "TOPIC/CHANNEL=URL", file_key: None, shape: Shape::Many,
         help: "Post the messages of a channel to an application, up to 16 at a time. ' concurrency=N', ' health=URL', \
                ' content-type=TYPE' and policies such as ' max-attempts=5' may follow the URL (`bruit help push`). May be repeated",
-        effect: Effect::Both { apply: push::apply, show: push::show } },
+        effect: Effect::Applied { apply: push::apply, show: push::show } },
     applied!("push-grace-period", "TIME", GoDuration, Duration, push_grace_period,
         "How long all pushes of a channel may fail before they use attempts, one message at a time"),
     applied!("segment-size", "SIZE", Size, One, journal.segment_size,

@@ -51,7 +51,7 @@ struct Greeting {
     last_line: String,
 }
 
-/// Run the node at position `node` until it is told to stop, as `bruit_node::run` does. `ready` gets its addresses for
+/// Run the node at position `node` until it is told to stop, as `bruit_node::run_with` does. `ready` gets its addresses for
 /// HTTP and for gossip.
 pub(crate) async fn run(
     (binary, config): (&Binary, &Config),

@@ -38,18 +38,19 @@ pub(crate) fn charge_datagrams(count: usize) {
 
 /// Give the node at position `node` the five threads of a real one, so that work delays only what it would delay there.
 pub(crate) fn env(env: Env, node: usize, board: &Arc<Board>) -> Env {
-    let thread = |inner: Arc<dyn Spawn>| {
+    let thread = |inner: Arc<dyn Spawn>| -> Arc<dyn Spawn> {
         let queue = RunQueue { node, board: Arc::clone(board), busy_until: Mutex::new(Instant::now()) };
-        Thread { inner, queue: Arc::new(queue), requests: None, gossip: None }
+        Arc::new(Thread { inner, queue: Arc::new(queue) })
     };
-    let shared = |inner: Arc<dyn Spawn>| -> Arc<dyn Spawn> { Arc::new(thread(inner)) };
 
-    let (requests, gossip) = (Some(shared(env.requests())), Some(shared(env.gossip())));
+    let (requests, gossip) = (Some(thread(env.requests())), Some(thread(env.gossip())));
     let queries = Arc::clone(env.queries.as_ref().unwrap_or(&env.background));
     Env {
-        spawn: shared(env.spawn),
-        background: Arc::new(Thread { requests, gossip, ..thread(env.background) }),
-        queries: Some(shared(queries)),
+        spawn: thread(env.spawn),
+        background: thread(env.background),
+        requests,
+        gossip,
+        queries: Some(thread(queries)),
         crypto: Arc::new(charging_handshakes(&env.crypto)),
         ..env
     }
@@ -60,22 +61,12 @@ pub(crate) fn env(env: Env, node: usize, board: &Arc<Board>) -> Env {
 struct Thread {
     inner: Arc<dyn Spawn>,
     queue: Arc<RunQueue>,
-    requests: Option<Arc<dyn Spawn>>,
-    gossip: Option<Arc<dyn Spawn>>,
 }
 
 impl Spawn for Thread {
     fn spawn(&self, task: BoxFut<'static, ()>) {
         let queue = Arc::clone(&self.queue);
         self.inner.spawn(Box::pin(async move { queue.run(task).await }));
-    }
-
-    fn for_requests(&self) -> Option<Arc<dyn Spawn>> {
-        self.requests.clone()
-    }
-
-    fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
-        self.gossip.clone()
     }
 }
 

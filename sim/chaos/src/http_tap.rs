@@ -6,7 +6,7 @@ use bruit_access::message_headers::{
     self,
     batch::{self, Entry},
 };
-use bruit_policy::{ALL_DECLARABLE, Policy};
+use bruit_policy::{DECLARABLE, Policy};
 use bruit_wire::parse_duration;
 use http::{Method, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
@@ -217,7 +217,7 @@ impl HttpTap {
     }
 
     fn declare(&mut self, topic: &str, queue: Option<String>, request: &Request<Vec<u8>>) {
-        for key in ALL_DECLARABLE {
+        for key in DECLARABLE {
             if let Some(value) = parameter(request, key) {
                 let pattern = queue.as_deref().unwrap_or(topic).to_owned();
                 self.note_policy(Policy { pattern, key: key.to_owned(), value });

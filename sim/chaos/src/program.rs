@@ -43,27 +43,21 @@ type Members = BTreeMap<i32, Option<i32>>;
 struct Group(Child);
 
 impl Program {
-    /// Start `command`.
+    /// Start `command`, which may write its work into the file `log`.
     ///
     /// # Errors
     /// It cannot be started.
-    pub fn new(mut command: Command) -> Result<Self> {
+    pub fn new(mut command: Command, log: Option<&Path>) -> Result<Self> {
         command.process_group(0).stdin(Stdio::null());
         let program = Self {
             command: Mutex::new(command),
             running: Mutex::default(),
             has_ignored_sigterm: false.into(),
-            log: None,
+            log: log.map(Path::to_owned),
             last_words: Mutex::default(),
             members: Mutex::default(),
         };
         program.start().map(|()| program)
-    }
-
-    /// Name the file in which it logs its work.
-    #[must_use]
-    pub fn logging_to(self, path: &Path) -> Self {
-        Self { log: Some(path.to_owned()), ..self }
     }
 
     /// Its `log` without what it has written at one exit, and again at a later one. A program may write the whole log from

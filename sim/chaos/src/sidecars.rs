@@ -74,15 +74,8 @@ impl Doors {
             takes_any_host: true,
         };
         let ((tcp, at_tcp), (http, at_http)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-        let sidecar = Sidecar::start_with(
-            &settings,
-            env,
-            nodes,
-            Box::new(Door(at_tcp)),
-            Box::new(Door(at_http)),
-            buffer,
-            Vec::new(),
-        );
+        let sidecar =
+            Sidecar::start(&settings, env, nodes, Box::new(Door(at_tcp)), Box::new(Door(at_http)), buffer);
         (Self([tcp, http]), sidecar)
     }
 

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use bruit_policy::{Deduplication, Only, Order, Policies, Policy, Sort};
+use bruit_policy::{Dedupe, Only, Order, Policies, Policy, Sort};
 use bruit_wire::nsq::{Content, Headers};
 
 use crate::plan::Plan;
@@ -28,9 +28,9 @@ pub struct Attempts {
     /// The same for `priority`.
     priorities: Vec<(String, Sort)>,
     /// Each value that `dedupe` has during the run.
-    dedupes: Vec<Arc<Deduplication>>,
+    dedupes: Vec<Arc<Dedupe>>,
     /// What is a repeat under all of them. `None` if there is a time without the policy.
-    lasting: Option<Deduplication>,
+    lasting: Option<Dedupe>,
     all: BTreeMap<Attempt, Marks>,
     /// The attempts that have the same key, in the order in which they were sent.
     by_key: BTreeMap<u64, Vec<Attempt>>,
@@ -66,7 +66,7 @@ pub struct DedupeKey {
 }
 
 impl DedupeKey {
-    fn of(dedupe: &Deduplication, content: Content<'_>) -> Option<Self> {
+    fn of(dedupe: &Dedupe, content: Content<'_>) -> Option<Self> {
         let hashes = dedupe.keys.iter().map(|key| Some(fingerprint(&key.read(content)?)));
         let hash =
             hashes.reduce(|all, next| Some(fingerprint(&[all?, next?].map(u64::to_le_bytes).concat())))??;
@@ -116,7 +116,7 @@ impl Attempts {
         let matching = policies.iter().filter(|it| it.matches_topic(topic));
         let orders = matching.clone().filter(|it| it.key == "order");
         let priorities = matching.clone().filter(|it| it.key == "priority");
-        let dedupes = Vec::from_iter(plan.stages(topic, "dedupe").map(|it| it.deduplication(topic)));
+        let dedupes = Vec::from_iter(plan.stages(topic, "dedupe").map(|it| it.dedupe(topic)));
         Self {
             priorities: priorities
                 .filter_map(|it| Some((it.pattern.clone(), Sort::Priority(it.message_key()?))))
@@ -136,7 +136,7 @@ impl Attempts {
         let is_new = policy.matches_topic(topic) && !self.adopted.contains(policy);
         let Some(kept) = self.kept.as_ref().filter(|_| is_new) else { return };
         let only = policy.only();
-        let dedupe = Policies::new(std::iter::once(policy.clone())).deduplication(topic);
+        let dedupe = Policies::new(std::iter::once(policy.clone())).dedupe(topic);
 
         for Kept { attempt, headers, body } in kept {
             let content = Content { headers: Headers::stored(headers), body };
@@ -194,7 +194,7 @@ impl Attempts {
         let attempt = Attempt { body: fingerprint(content.body), sent };
         self.keep(attempt, content);
         self.count = self.count.map(|count| count + 1);
-        let read = |dedupe: &Arc<Deduplication>| DedupeKey::of(dedupe, content);
+        let read = |dedupe: &Arc<Dedupe>| DedupeKey::of(dedupe, content);
         let keys = fifo.map_or_else(|| self.dedupes.iter().filter_map(read).collect(), |it| vec![it.dedupe]);
         let key = fifo.map(|it| it.dedupe).or_else(|| DedupeKey::of(self.lasting.as_ref()?, content));
         for hash in BTreeSet::from_iter(keys.iter().map(|key| key.hash)) {
@@ -327,10 +327,10 @@ impl Attempts {
 }
 
 /// All keys of some values of `dedupe`, with the shortest window.
-fn lasting(dedupes: &[Option<Arc<Deduplication>>]) -> Option<Deduplication> {
+fn lasting(dedupes: &[Option<Arc<Dedupe>>]) -> Option<Dedupe> {
     let within = dedupes.iter().map(|it| it.as_ref().map(|it| it.within)).min()??;
     let keys = dedupes.iter().flatten().flat_map(|it| it.keys.clone()).collect();
-    Some(Deduplication { within, keys })
+    Some(Dedupe { within, keys })
 }
 
 /// A publisher learns no id, so its messages are recognised by their bodies.

@@ -73,7 +73,7 @@ pub struct Report {
     #[serde(skip)]
     pub(crate) unchecked: Vec<&'static str>,
     /// The story of one message behind the findings.
-    pub(crate) example: Option<String>,
+    pub example: Option<String>,
     /// What happened, in a sentence, if the run passed.
     #[serde(skip)]
     pub(crate) verdict: String,

@@ -139,6 +139,8 @@ impl SimHost {
             entropy: process.clone(),
             spawn: process.clone(),
             background: process,
+            requests: None,
+            gossip: None,
             queries: None,
             client_threads: None,
         }

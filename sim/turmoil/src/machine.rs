@@ -88,6 +88,8 @@ impl Machine {
         let dice = self.dice.fork(u64::from(incarnation));
         let spawn = Arc::new(SimSpawn(self.tasks.clone()));
         Env {
+            requests: None,
+            gossip: None,
             queries: None,
             client_threads: None,
             net: Arc::new(SimNet::new(self.host.clone(), dice.fork(1), self.ether.clone(), self.is_guest)),

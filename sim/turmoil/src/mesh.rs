@@ -18,7 +18,7 @@ use bruit_machine::{
     trace::Trace,
 };
 use bruit_node::{Config, Options};
-use bruit_settings::Resolved;
+use bruit_settings::Settings;
 use bruit_wire::Endpoint;
 use tokio::{sync::oneshot, time::sleep};
 use turmoil::Sim;
@@ -133,10 +133,10 @@ impl Mesh {
 
         let own = self.settings.iter().filter(|(node, _)| node.as_ref().is_none_or(|node| node == name));
         let files = Vec::from_iter(own.map(|(_, toml)| ("settings", toml.as_str())));
-        let Resolved { settings, options } =
-            Resolved::from_files(defaults, &files).map_err(|error| format!("{name}: {error}"))?;
+        let Settings { config, options, .. } =
+            Settings::from_files(defaults, &files).map_err(|error| format!("{name}: {error}"))?;
 
-        let mut config = placed(name, settings.config);
+        let mut config = placed(name, config);
         for other in &self.names {
             let peer = Endpoint::new(other, GOSSIP_PORT);
             config

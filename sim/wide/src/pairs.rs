@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn every_policy_protocol_and_command_is_drawn_with_every_other() {
         let mut drawn = Pairs::default();
-        assert!(bruit_policy::ALL_KEYS.iter().all(|(key, _)| drawn.to_string().contains(key)));
+        assert!(bruit_policy::KEYS.iter().all(|(key, _)| drawn.to_string().contains(key)));
         for seed in 1..=600 {
             drawn.add(&Pairs::of(&Recipe::of(Size::Short).plan(seed).unwrap()));
         }

@@ -162,36 +162,32 @@ fn a_full_channel_is_a_hold_at_once_even_if_its_node_is_not_ready() {
 
 #[test]
 fn a_message_beyond_the_limit_is_not_uploaded_until_that_is_raised() {
-    for is_older in [false, true] {
-        let (dir, limit) = (tempdir().unwrap(), Arc::new(AtomicUsize::new(50_000)));
-        let mut sidecar = ready(cut_off(&dir));
-        let photo = "x".repeat(100_000);
-        sqs(&sidecar, "SendMessage", &send("q", &photo));
-        sidecar.http().post_ok("/pub?topic=t", photo.repeat(3));
-        sidecar.client().publish("t", photo.as_bytes());
-        sidecar.http().post_ok("/pub?topic=t", "small");
-        sidecar.kill();
+    let (dir, limit) = (tempdir().unwrap(), Arc::new(AtomicUsize::new(50_000)));
+    let mut sidecar = ready(cut_off(&dir));
+    let photo = "x".repeat(100_000);
+    sqs(&sidecar, "SendMessage", &send("q", &photo));
+    sidecar.http().post_ok("/pub?topic=t", photo.repeat(3));
+    sidecar.client().publish("t", photo.as_bytes());
+    sidecar.http().post_ok("/pub?topic=t", "small");
+    sidecar.kill();
 
-        let current = Arc::clone(&limit);
-        let node = App::start(move |request| match request["path"].split('?').next().unwrap() {
-            "/publish/check" if !is_older => checked(current.load(Relaxed), None),
-            "/config/max_msg_size" if is_older => as_node(200, &current.load(Relaxed).into()),
-            "/config/max_body_size" if is_older => as_node(200, &200_000.into()),
-            "/publish/batch" => stored(),
-            _ => as_node(404, &json!({ "message": "NOT_FOUND" })),
-        });
-        let sidecar = ready(buffered(sidecar_of(&node.address.to_string()), &dir));
-        wait_for(&sidecar, "/forwarded", 1);
-        wait_for(&sidecar, "/dead_letters", 3);
-        assert!(node.all("body").iter().all(|body| body.len() < 1000));
-        let refusal = sidecar.http().post("/pub?topic=t", &photo);
-        assert_eq!((refusal.status, refusal.header("x-bruit-error-limit")), (413, Some("50000")));
+    let current = Arc::clone(&limit);
+    let node = App::start(move |request| match request["path"].split('?').next().unwrap() {
+        "/publish/check" => checked(current.load(Relaxed), None),
+        "/publish/batch" => stored(),
+        _ => as_node(404, &json!({ "message": "NOT_FOUND" })),
+    });
+    let sidecar = ready(buffered(sidecar_of(&node.address.to_string()), &dir));
+    wait_for(&sidecar, "/forwarded", 1);
+    wait_for(&sidecar, "/dead_letters", 3);
+    assert!(node.all("body").iter().all(|body| body.len() < 1000));
+    let refusal = sidecar.http().post("/pub?topic=t", &photo);
+    assert_eq!((refusal.status, refusal.header("x-bruit-error-limit")), (413, Some("50000")));
 
-        limit.store(500_000, Relaxed);
-        said(&sidecar, &["dead", "redrive", "--buffer", "t/upstream"]);
-        wait_for(&sidecar, "/forwarded", 2);
-        assert!(said(&sidecar, &["dead", "--buffer", "t/upstream"]).contains("--max-body-size"));
-    }
+    limit.store(500_000, Relaxed);
+    said(&sidecar, &["dead", "redrive", "--buffer", "t/upstream"]);
+    wait_for(&sidecar, "/forwarded", 2);
+    assert!(said(&sidecar, &["dead", "--buffer", "t/upstream"]).contains("--max-body-size"));
 }
 
 #[test]

@@ -11,4 +11,4 @@ mod outbox;
 mod session;
 
 pub use self::session::{Identified, Session};
-pub use self::{connection::Parts, listener::serve_routed, session::ServerFacts};
+pub use self::{connection::Parts, listener::serve, session::ServerFacts};

@@ -29,7 +29,7 @@ const TURN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Accept connections until the node exits. Those beyond the limit are closed, unless their token has less than its share.
 #[bruit_env::compiled_once]
-pub async fn serve_routed(
+pub async fn serve(
     mut listener: Box<dyn Listener>,
     parts: Parts,
     router: Arc<PublishRouter>,

@@ -19,14 +19,14 @@ use std::{sync::Arc, time::Duration};
 
 use bruit_access::gate::{Credentials, Gate, Server};
 use bruit_client::nodes::Nodes;
-use bruit_config::{PushDeclaration, PushTarget};
+use bruit_config::PushTarget;
 use bruit_env::{
     Env, Listener, WatchedFiles,
     exit::{self, Exit, Exiting},
 };
 pub use bruit_http::listen::{Address, ListenError, listen};
 use bruit_http::serve::{Prelude, serve};
-use bruit_push::{Declarations, Pushes, Setup};
+use bruit_push::{Pushes, Setup};
 use bruit_wire::trust::Trusted;
 use tokio::{
     sync::oneshot,
@@ -79,15 +79,14 @@ pub struct Sidecar {
 impl Sidecar {
     /// Serve NSQ's protocol on `tcp` and HTTP on `http`, and begin to push. This waits for no node.
     ///
-    /// Publishes go into the `buffer`, if there is one, which [`stop`](Self::stop) closes. `declarations` are policies for its pushes.
-    pub fn start_with(
+    /// Publishes go into the `buffer`, if there is one, which [`stop`](Self::stop) closes.
+    pub fn start(
         settings: &Settings,
         env: &Env,
         nodes: &Nodes,
         tcp: Box<dyn Listener>,
         http: Box<dyn Listener>,
         buffer: Option<Arc<Buffer>>,
-        declarations: Vec<PushDeclaration>,
     ) -> Self {
         let (exit, exiting) = exit::channel();
         let presence = Arc::new(Presence::new(nodes, &settings.name));
@@ -107,8 +106,8 @@ impl Sidecar {
         if !settings.push.is_empty() {
             env.spawn_until(&exiting, source.clone().extend_leases());
         }
-        let declarations = Declarations { entries: declarations, declarer: Arc::new(source.clone()) };
-        let pushes = Pushes::from_source_with(setup, Some(declarations), env, Arc::new(source), &exiting);
+        let declarer = Arc::new(source.clone());
+        let pushes = Pushes::from_source(setup, Some(declarer), env, Arc::new(source), &exiting);
         let metrics = Arc::new(Metrics::new(Arc::clone(&pushes)));
 
         let ports = [&tcp, &http].map(|listener| listener.local_addr().map_or(0, |address| address.port()));
@@ -156,12 +155,9 @@ impl Sidecar {
     }
 
     /// Wait up to `patience` for open pushes and for the buffer, and briefly for open requests.
-    pub async fn stop(self, patience: Duration) {
-        self.stop_with(patience, false).await;
-    }
-
-    /// The same. If it `drains`, it also waits for a mesh that is out of reach or refuses messages.
-    pub async fn stop_with(self, patience: Duration, drains: bool) {
+    ///
+    /// If it `drains`, it also waits for a mesh that is out of reach or refuses messages.
+    pub async fn stop(self, patience: Duration, drains: bool) {
         let began = Instant::now();
         // Everything else goes on meanwhile: a running job may publish its result.
         let _ = timeout(patience.saturating_add(LAST_ANSWERS), self.pushes.stop(patience)).await;

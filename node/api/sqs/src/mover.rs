@@ -76,8 +76,7 @@ pub(crate) async fn carry(
     // A user's `dedupe`, there or behind a route, would take the message for a repeat of its original.
     let policies = api.node().broker.policies();
     let topic = target.queue.topic.as_str();
-    let meets_dedupe =
-        policies.is_routed(topic) || (!target.is_fifo() && policies.deduplication(topic).is_some());
+    let meets_dedupe = policies.is_routed(topic) || (!target.is_fifo() && policies.dedupe(topic).is_some());
 
     let outgoing = |Leased { frame, receipt }: &Leased| {
         let (message, id) = (MessageView::parse_frame(frame)?, stored_id(from.topic.as_str(), receipt));

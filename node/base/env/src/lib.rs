@@ -70,6 +70,10 @@ pub struct Env {
     pub spawn: Arc<dyn Spawn>,
     /// Tasks that may be slow without slowing messages: gossip, changes to names, segment preparation, reclaim.
     pub background: Arc<dyn Spawn>,
+    /// A thread for the requests of publishers and workers, so that they do not compete with gossip.
+    pub requests: Option<Arc<dyn Spawn>>,
+    /// A thread for gossip's packets and timers, so that a busy node is not taken for a dead one.
+    pub gossip: Option<Arc<dyn Spawn>>,
     /// A thread for HTTP requests whose work grows with what the node holds, so that they hold up neither gossip nor probes.
     /// Without it, they run in the background.
     pub queries: Option<Arc<dyn Spawn>>,
@@ -85,14 +89,14 @@ impl Env {
         bytes
     }
 
-    /// Where HTTP connections are served. That is the background, unless it has a [neighbour](Spawn::for_requests).
+    /// Where HTTP connections are served. That is the background, unless they have a thread.
     pub fn requests(&self) -> Arc<dyn Spawn> {
-        self.background.for_requests().unwrap_or_else(|| Arc::clone(&self.background))
+        Arc::clone(self.requests.as_ref().unwrap_or(&self.background))
     }
 
-    /// Where failure detection runs. That is the background, unless it has a [neighbour](Spawn::for_gossip).
+    /// Where failure detection runs. That is the background, unless it has a thread.
     pub fn gossip(&self) -> Arc<dyn Spawn> {
-        self.background.for_gossip().unwrap_or_else(|| Arc::clone(&self.background))
+        Arc::clone(self.gossip.as_ref().unwrap_or(&self.background))
     }
 
     /// Run `task` in the background, and cancel it when `exit` is told.
@@ -328,17 +332,6 @@ pub trait WallClock: Send + Sync + 'static {
 pub trait Spawn: Debug + Send + Sync + 'static {
     /// Run `task` until it ends or the node does.
     fn spawn(&self, task: BoxFut<'static, ()>);
-
-    /// A thread beside this one for the requests of publishers and workers, so that they do not compete with gossip. It is no
-    /// field of [`Env`], because programs list all of those.
-    fn for_requests(&self) -> Option<Arc<dyn Spawn>> {
-        None
-    }
-
-    /// Another one for gossip's packets and timers, so that a busy node is not taken for a dead one.
-    fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
-        None
-    }
 
     /// The time from which periodic tasks count their [ticks](Env::until_tick), if they share one.
     fn origin(&self) -> Option<Instant> {

@@ -338,24 +338,14 @@ mod tests {
     /// Scripts may use any command or flag that `tests/releases` has recorded.
     #[test]
     fn recorded_commands_and_flags_are_known() {
-        let recorded = [
-            include_str!("../../../../tests/releases/3d1ae9f/accepts.txt"),
-            include_str!("../../../../tests/releases/b85ef82/accepts.txt"),
-            include_str!("../../../../tests/releases/3795c73/accepts.txt"),
-            include_str!("../../../../tests/releases/8e7a05d/accepts.txt"),
-            include_str!("../../../../tests/releases/2e00695/accepts.txt"),
-            include_str!("../../../../tests/releases/40b4e93/accepts.txt"),
-            include_str!("../../../../tests/releases/83b3bd1/accepts.txt"),
-            include_str!("../../../../tests/releases/1448bb8/accepts.txt"),
-            include_str!("../../../../tests/releases/00aabd7/accepts.txt"),
-        ];
+        let recorded = include_str!("../../../../tests/releases/00aabd7/accepts.txt");
         let mut root = command_line();
         root.build();
         let mut missing = Vec::new();
         let breaks = include_str!("../../../../tests/releases/breaks.txt");
         let marked = |mark| Vec::from_iter(breaks.lines().filter_map(|line| line.strip_prefix(mark)));
         let (dropped, added) = (marked("- "), marked("+ "));
-        let kept = recorded.iter().flat_map(|list| list.lines()).filter(|line| !dropped.contains(line));
+        let kept = recorded.lines().filter(|line| !dropped.contains(line));
         for line in kept.chain(added) {
             let mut words = line.split(' ');
             let Some(kind @ ("command" | "flag")) = words.next() else { continue };

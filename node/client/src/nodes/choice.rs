@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_fetch::is_loopback;
-use bruit_wire::lookup::{NamedEntrance, Reached};
+use bruit_wire::lookup::{Entrance, Reached};
 
 use super::{node::Node, traffic::Traffic};
 
@@ -69,12 +69,12 @@ impl Choice {
     }
 
     /// Decide whether to spread, from what has answered at `seed`.
-    pub(super) fn consider(&mut self, seed: &Arc<Node>, reached: Reached, others: &[NamedEntrance]) {
+    pub(super) fn consider(&mut self, seed: &Arc<Node>, reached: Reached, others: &[Entrance]) {
         let Some(first) = self.nodes.first() else { return };
         let (reached, address) = (Arc::ptr_eq(first, seed).then_some(reached), first.server().endpoint);
         let is_local =
             reached == Some(Reached::Locally) || address.path().is_some() || is_loopback(address.host());
-        let are_all_local = !others.is_empty() && others.iter().all(|it| is_loopback(&it.entrance.host));
+        let are_all_local = !others.is_empty() && others.iter().all(|it| is_loopback(&it.host));
         self.is_spreading |= match self.spread {
             Spread::IfDirect => reached == Some(Reached::Directly),
             Spread::UnlessLocal => are_all_local || (reached.is_some() && !is_local),
@@ -143,9 +143,8 @@ mod tests {
     use super::*;
     use crate::nodes::node_address;
 
-    fn entrance(host: &str) -> NamedEntrance {
-        let entrance = Entrance { host: host.to_owned(), http_port: 4151, ..Entrance::default() };
-        NamedEntrance { id: Some(host.to_owned()), entrance }
+    fn entrance(host: &str) -> Entrance {
+        Entrance { id: Some(host.to_owned()), host: host.to_owned(), http_port: 4151, ..Entrance::default() }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::{
 use bruit_fetch::{Bounds, escaped};
 use bruit_wire::{
     Endpoint,
-    lookup::{Entrance, NamedEntrance, NamedEntrances, Reached},
+    lookup::{Entrance, Entrances, Reached},
     refusal::Code,
 };
 use futures_util::future::join_all;
@@ -125,17 +125,17 @@ async fn ask(shared: &Shared, node: &Arc<Node>) -> Result<()> {
     }
 
     let document: Value = serde_json::from_slice(answer.body()).map_err(|_| foreign())?;
-    let NamedEntrances { node: own, node_id, mut others, reached } = match is_alone {
+    let Entrances { node: own, node_id, mut others, reached } = match is_alone {
         true => {
             let tcp_port = document["tcp_port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(0);
-            let node = NamedEntrance { id: None, entrance: Entrance { tcp_port, ..Entrance::default() } };
-            NamedEntrances { node, ..NamedEntrances::default() }
+            let node = Entrance { tcp_port, ..Entrance::default() };
+            Entrances { node, ..Entrances::default() }
         }
         false => serde_json::from_value(document).map_err(|_| foreign())?,
     };
     let host = if server.endpoint.path().is_some() { "127.0.0.1" } else { server.endpoint.host() };
-    let tcp_port = shared.tcp_port.filter(|_| node.is_seed).unwrap_or(own.entrance.tcp_port);
-    node.describe(Endpoint::new(host, tcp_port), &own.entrance.zone, node_id.as_deref());
+    let tcp_port = shared.tcp_port.filter(|_| node.is_seed).unwrap_or(own.tcp_port);
+    node.describe(Endpoint::new(host, tcp_port), &own.zone, node_id.as_deref());
 
     let mut choice = shared.choice.lock();
     if node.is_seed {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use bruit_fetch::{HttpServer, TokenRule};
-use bruit_wire::{Endpoint, lookup::NamedEntrance};
+use bruit_wire::{Endpoint, lookup::Entrance};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -59,12 +59,12 @@ impl Node {
 
     /// A node that the one at `teller` has named. `None` if it cannot be reached in the same way.
     pub(super) fn named(
-        named: &NamedEntrance,
+        entrance: &Entrance,
         teller: &HttpServer,
         tellers_id: Option<&str>,
         token_rule: TokenRule,
     ) -> Option<Self> {
-        let NamedEntrance { id, entrance } = named;
+        let id = &entrance.id;
         let port = if teller.secure { entrance.https_port } else { entrance.http_port };
         let mut server =
             HttpServer::plain(Endpoint::new(&entrance.host, port)?).certified_as(teller.certified_host());

@@ -26,7 +26,7 @@ impl Full {
         }
         let channels = self.channels.lock();
         let first = channels.get(topic).and_then(|channels| channels.keys().next());
-        first.map_or(Ok(()), |channel| Err(Refused::Full(channel.as_str().into())))
+        first.map_or(Ok(()), |channel| Err(Refused::Full(format!("channel {channel} is full").into())))
     }
 
     pub(super) fn list(&self) -> Vec<(TopicName, ChannelName, Duration)> {

@@ -64,15 +64,15 @@ pub use bruit_delivery::{
 };
 pub use bruit_journal::{admission::Refused, matches, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
-    ALL_DECLARABLE, ALL_KEYS, Deduplication, HomeRule, Implied, Kind as PolicyKind, Trait as PolicyTrait,
-    UNCLAIMED, UNUSED, is_part_of, is_stricter, widened,
-};
-pub use bruit_policy::{
     AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, Dedupe, ERRORS, EVENTS,
     Gate, Gates, HOME, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy, QUOTA, Rate, Reached,
     Route, SQS_DEDUPE, SQS_GROUP, SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide, Trial, When, default_key,
     glob_for, is_route, is_source, json_at, named_topic, plain_key, span,
     standing::{Pauses, PolicyTrust, SlowStamps},
+};
+pub use bruit_policy::{
+    DECLARABLE, HomeRule, Implied, KEYS, Kind as PolicyKind, Trait as PolicyTrait, UNCLAIMED, UNUSED,
+    is_part_of, is_stricter, widened,
 };
 
 pub use self::{

@@ -559,11 +559,6 @@ impl Broker {
         self.fetched_back.load(Ordering::Relaxed)
     }
 
-    /// Whether the journal has held a message with headers since the node started.
-    pub fn has_headers(&self) -> bool {
-        self.shared.store.has_headers()
-    }
-
     /// The journal's figures.
     pub fn journal_stats(&self) -> JournalStats {
         let (segments, bytes) = self.shared.store.usage();

@@ -134,7 +134,7 @@ impl Topic {
     fn build(key: TopicKey, shared: Arc<Shared>, next: u64, mut tail: Tail, is_restored: bool) -> Arc<Self> {
         let policies = shared.policies();
         let mut stage = Stage::new(shared.node, next);
-        stage.follow(policies.deduplication(key.name().as_str()), &shared.secret, &shared.key_room);
+        stage.follow(policies.dedupe(key.name().as_str()), &shared.secret, &shared.key_room);
         let stage = Mutex::new(stage);
         let number = shared.numbers.fetch_add(1, Ordering::Relaxed);
         tail.read_cache = shared.read_cache.of_topic(number);

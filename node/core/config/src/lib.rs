@@ -137,6 +137,7 @@ pub struct PushTarget {
     pub health: Option<Url>,
     /// The type of messages that name none.
     pub content_type: Option<String>,
+    pub declaration: PushDeclaration,
 }
 
 impl PushTarget {

@@ -14,8 +14,6 @@ pub struct Options {
     /// Whether topics with `store=off` always keep their latest messages, and not only while a member is missing. That is for
     /// routes that are added at a node which has yet to join.
     pub keep_routed: bool,
-    /// The policies of those entries of [`Config::push`](crate::Config::push) that have any.
-    pub push_declarations: Vec<crate::PushDeclaration>,
     /// Whether the node sends copies only to nodes of its own region, even if that leaves messages on one disk.
     pub copies_within_region: bool,
     /// The issuers of the JWTs that the node verifies itself. All have the same keys.
@@ -39,7 +37,6 @@ impl Default for Options {
         Self {
             new_id_when_moved: false,
             keep_routed: false,
-            push_declarations: Vec::new(),
             copies_within_region: false,
             auth_jwt_issuers: Vec::new(),
             auth_jwt_audience: None,

@@ -8,10 +8,7 @@ use std::{
     },
 };
 
-use bruit_wire::{
-    is_valid_name,
-    refusal::{Code, Refusal},
-};
+use bruit_wire::refusal::{Code, Refusal};
 use parking_lot::Mutex;
 
 /// Why a publish or a change was refused.
@@ -108,9 +105,6 @@ impl fmt::Display for Refused {
             ),
             Self::TooMany(what) => write!(f, "too many {what}: delete some, or raise --max-{what}"),
             Self::Reserved => f.write_str("only nodes publish to bruit.events: choose another topic"),
-            Self::Full(channel) if is_valid_name(channel.as_bytes()) => {
-                write!(f, "channel {channel} is full")
-            }
             Self::Full(why) | Self::DiskFull(why) | Self::Failed(why) => f.write_str(why),
             Self::Coded(coded) => f.write_str(&coded.1),
         }

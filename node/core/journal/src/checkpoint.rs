@@ -14,7 +14,7 @@ use super::{
 
 const MAGIC: [u8; 8] = *b"bruitchk";
 const HEADER_LEN: usize = 24;
-/// The part that names the listed segments with headers. A start reads only their indexes, which do not say that.
+/// The part that names the segments with headers. Releases up to 0.7.0 wrote it, and nothing needs it.
 const PART_WITH_HEADERS: u8 = 1;
 /// The part with the length of each [retry and lease](HeldRange::is_timed), in the order of the file.
 const PART_LENGTHS: u8 = OPTIONAL | 3;
@@ -107,9 +107,6 @@ pub struct SealedSegment {
     pub end: u64,
     /// Where its index records start, bytes; 0 if it has none and must be read in full.
     pub index: u64,
-    /// Whether it may hold messages with headers.
-    #[serde(skip)]
-    pub has_headers: bool,
 }
 
 impl SealedSegment {
@@ -211,10 +208,6 @@ impl Checkpoint {
         let mut bytes = topics.iter().fold(extended(vec![0; HEADER_LEN], &head), extended);
         bytes.extend_from_slice(&encoded.bytes);
 
-        let with_headers = Vec::from_iter(segments.iter().filter(|it| it.has_headers).map(|it| it.number));
-        if !with_headers.is_empty() {
-            put_part(&mut bytes, PART_WITH_HEADERS, &with_headers);
-        }
         let mut lengths = Vec::from_iter(topics.iter().flat_map(TopicState::lengths));
         lengths.extend(&encoded.lengths);
         if lengths.iter().any(|length| *length > 0) {
@@ -264,9 +257,7 @@ impl Checkpoint {
         while !parts.is_empty() {
             let (kind, content, rest) = split_part(parts).ok_or(CheckpointError::Damaged)?;
             if kind == PART_WITH_HEADERS {
-                let numbers: BTreeSet<u64> =
-                    postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
-                checkpoint.segments.iter_mut().for_each(|it| it.has_headers = numbers.contains(&it.number));
+                // It is not marked as optional, and yet can be skipped.
             } else if kind == PART_LENGTHS {
                 checkpoint.set_lengths(postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?);
             } else if kind == PART_FLOORS {
@@ -329,13 +320,7 @@ mod tests {
             control: 4,
             sequence_floor: 77,
             encoded: EncodedTopics::default(),
-            segments: vec![SealedSegment {
-                number: 8,
-                stamp: 0xabcd,
-                end: 65_536,
-                index: 60_000,
-                has_headers: false,
-            }],
+            segments: vec![SealedSegment { number: 8, stamp: 0xabcd, end: 65_536, index: 60_000 }],
             topics: vec![TopicState {
                 name: "t".into(),
                 next: 300,

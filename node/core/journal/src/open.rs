@@ -383,7 +383,6 @@ impl Opening {
         };
 
         let mut walk = Walk::new(&bytes, stamp, ALIGNMENT);
-        let mut has_headers = false;
         for found in walk.by_ref() {
             match found {
                 Found::Record { offset, record: Record::Unknown { kind, change }, .. } => {
@@ -391,7 +390,6 @@ impl Opening {
                 }
                 Found::Record { offset, len, record } => {
                     self.report.records += 1;
-                    has_headers |= record.has_headers();
                     if self.doubts.admits(&record) {
                         replay.record(number, place(offset), place(len), &record);
                     }
@@ -416,7 +414,7 @@ impl Opening {
         // A later start may be able to read further.
         let hides_end = bad_blocks.last().is_some_and(|block| block + ALIGNMENT as u64 > end);
         let end = if hides_end { bytes.len() as u64 + 1 } else { end };
-        let sealed = SealedSegment { number, stamp, end, index: 0, has_headers };
+        let sealed = SealedSegment { number, stamp, end, index: 0 };
         self.store.add(sealed, true, bytes.len() as u64);
         // What was read may not be durable yet, but deliveries will rely on it.
         let synced = async {

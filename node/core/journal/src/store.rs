@@ -65,7 +65,6 @@ pub struct Store {
     written: Mutex<Option<Weak<dyn DiskFile>>>,
     /// Whether somebody has removed such a file. Others may have gone with it, so only a new start can tell what is left.
     is_removed: AtomicBool,
-    has_headers: AtomicBool,
     damaged_records: AtomicU64,
     /// The segments and offsets at which reads have found damage. Each place is reported once, however often it is read.
     damaged_places: Mutex<BTreeSet<(u64, u64)>>,
@@ -103,7 +102,6 @@ impl Store {
             committed: AtomicU64::new(0),
             written: Mutex::default(),
             is_removed: AtomicBool::new(false),
-            has_headers: AtomicBool::new(false),
             damaged_records: AtomicU64::new(0),
             damaged_places: Mutex::default(),
             bad_blocks: Mutex::default(),
@@ -123,18 +121,6 @@ impl Store {
     /// Add a segment, or update what is known about it.
     pub(super) fn add(&self, sealed: SealedSegment, is_sealed: bool, len: u64) {
         self.segments.lock().insert(sealed.number, Known { sealed, is_sealed, len });
-        if sealed.has_headers {
-            self.note_headers();
-        }
-    }
-
-    pub(super) fn note_headers(&self) {
-        self.has_headers.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether the journal has held a message with headers since the node started.
-    pub fn has_headers(&self) -> bool {
-        self.has_headers.load(Ordering::Relaxed)
     }
 
     /// Note the file that is written from now on.

@@ -47,8 +47,6 @@ pub struct Writer {
 /// The segment that is being written.
 struct Active {
     header: SegmentHeader,
-    /// Whether a record with headers was appended.
-    has_headers: bool,
     file: Arc<dyn DiskFile>,
     capacity: u64,
     /// Bytes from offset `base` on: the committed part of the last block, then new records.
@@ -134,7 +132,6 @@ impl Writer {
         let len = record.encoded_len() as u64;
         let active = self.active.as_mut().ok_or(Full::Roll)?;
         let offset = active.room_for(len)?;
-        active.has_headers |= record.has_headers();
         record.encode(active.header.stamp, &mut active.buffer);
         Ok((offset, len))
     }
@@ -154,7 +151,6 @@ impl Writer {
         let len = incoming.encoded_len(topic.as_str()) as u64;
         let active = self.active.as_mut().ok_or(Full::Roll)?;
         let offset = active.room_for(len)?;
-        active.has_headers |= record.has_headers();
         incoming.encode(topic.as_str(), active.header.stamp, &mut active.buffer);
         let (segment, offset, len) = (active.header.number, place(offset), place(len));
         if let Record::Messages { span, due, .. } = *record {
@@ -189,9 +185,6 @@ impl Writer {
         let Some(active) = self.active.as_mut() else {
             return Err(io::Error::other("no segment could be opened"));
         };
-        if active.has_headers {
-            self.store.note_headers();
-        }
         self.store.spares.note_commit(active.end() - active.committed);
         self.store.is_committing.store(true, Relaxed);
         let written = active.write(sync).await;
@@ -283,13 +276,11 @@ impl Writer {
         self.store.disk().sync_dir(&self.store.dir).await?;
         let mut buffer = buffer;
         buffer.resize(0);
-        let sealed =
-            SealedSegment { number, stamp: header.stamp, end: FIRST_RECORD, index: 0, has_headers: false };
+        let sealed = SealedSegment { number, stamp: header.stamp, end: FIRST_RECORD, index: 0 };
         self.store.add(sealed, false, spare.len);
         self.store.begin(&file);
         Ok(Active {
             header,
-            has_headers: false,
             file,
             capacity: spare.len,
             buffer,
@@ -342,7 +333,7 @@ impl Active {
     /// The segment as it is committed, with its index at this offset.
     const fn sealed(&self, index: u64) -> SealedSegment {
         let SegmentHeader { number, stamp, .. } = self.header;
-        SealedSegment { number, stamp, end: self.committed, index, has_headers: self.has_headers }
+        SealedSegment { number, stamp, end: self.committed, index }
     }
 
     /// Offset of the next record.

@@ -84,10 +84,6 @@ impl Conditions {
         self.lists.iter().map(Only::passes).sum::<usize>() + self.comparisons.len()
     }
 
-    pub const fn has_comparisons(&self) -> bool {
-        !self.comparisons.is_empty()
-    }
-
     /// What to write instead, if they are valid but probably match nothing.
     pub fn hint(&self) -> Option<String> {
         let of_comparisons =

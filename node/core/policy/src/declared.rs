@@ -11,7 +11,7 @@ use super::{
 const PREFIX: &str = "default:";
 
 /// The policies that an application may declare.
-pub const ALL_DECLARABLE: [&str; declarable_count()] = declarable();
+pub const DECLARABLE: [&str; declarable_count()] = declarable();
 
 /// The key under which the default for a policy is stored.
 pub fn default_key(key: &str) -> String {
@@ -20,7 +20,7 @@ pub fn default_key(key: &str) -> String {
 
 /// What a stored key decides, whether it is a default or not.
 pub fn plain_key(key: &str) -> &str {
-    key.strip_prefix(PREFIX).filter(|plain| ALL_DECLARABLE.contains(plain)).unwrap_or(key)
+    key.strip_prefix(PREFIX).filter(|plain| DECLARABLE.contains(plain)).unwrap_or(key)
 }
 
 impl Policy {

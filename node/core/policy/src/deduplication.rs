@@ -133,7 +133,7 @@ fn repeatable<'a>(key: &Key, content: Content<'a>) -> Option<Cow<'a, [u8]>> {
 }
 
 impl Policies {
-    pub fn deduplication(&self, topic: &str) -> Option<Arc<Dedupe>> {
+    pub fn dedupe(&self, topic: &str) -> Option<Arc<Dedupe>> {
         self.decided(topic, None, |it| {
             if let Value::Dedupe(dedupe) = it { Some(Arc::clone(dedupe)) } else { None }
         })

@@ -117,7 +117,7 @@ impl Policies {
 
     /// Whether a topic asks for a home, or `order` or `dedupe` imply one.
     pub fn needs_home(&self, topic: &str) -> bool {
-        let has_use = || self.is_ordered(topic) || self.deduplication(topic).is_some();
+        let has_use = || self.is_ordered(topic) || self.dedupe(topic).is_some();
         self.asks_for_home(topic) || (has_use() && self.may_imply_home(topic))
     }
 

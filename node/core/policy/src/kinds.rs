@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bruit_journal::Durability;
-use bruit_wire::{Capability, TopicName};
+use bruit_wire::TopicName;
 
 use self::{
     Scope::{Channel, Topic},
@@ -220,16 +220,6 @@ impl Kind {
             rest = others;
         }
         false
-    }
-
-    /// None: every member follows every policy.
-    pub const fn required(&self, _value: &str) -> Option<Capability> {
-        None
-    }
-
-    /// None, for the same reason.
-    pub const fn wished(&self) -> Option<Capability> {
-        None
     }
 }
 

@@ -45,8 +45,8 @@ pub use self::{
     clearance::Clearance,
     comparison::Comparison,
     conditions::Conditions,
-    declared::{ALL_DECLARABLE, default_key, plain_key},
-    deduplication::{Dedupe, Dedupe as Deduplication},
+    declared::{DECLARABLE, default_key, plain_key},
+    deduplication::Dedupe,
     home::{Gate, Gates, HOME, HomeRule, Implied, SQS_DEDUPE, SQS_GROUP, SQS_HOME},
     index::named_topic,
     key::{Key, json_at},
@@ -66,7 +66,7 @@ pub use self::{
 };
 
 /// What a policy may decide, with what is to be written.
-pub const ALL_KEYS: [(&str, &str); KINDS.len()] = kinds::keys();
+pub const KEYS: [(&str, &str); KINDS.len()] = kinds::keys();
 /// Longest time that a policy may name: ten years, in ms.
 const TIME_MAX: u64 = 3650 * 86_400_000;
 /// Units of time in ms, and of size in bytes.
@@ -155,7 +155,7 @@ impl Policy {
         let Some(what) =
             kind.map(|it| it.help).or(carried::is_carried(key).then_some("what the SQS API has written"))
         else {
-            let names = ALL_KEYS.map(|(name, _)| name);
+            let names = KEYS.map(|(name, _)| name);
             return Err(format!("there is no policy {key:?}: there are {}", names.join(", ")));
         };
         let is_for_topics = kind.is_some_and(Kind::is_for_topics);
@@ -306,7 +306,7 @@ impl Policies {
 
     /// The messages from which `dedupe` recovers its keys. They are retained even if `keep` asks for less.
     pub fn kept_for_dedupe(&self, topic: &str) -> Option<Keep> {
-        Some(Keep { age: Some(self.deduplication(topic)?.within), bytes: None })
+        Some(Keep { age: Some(self.dedupe(topic)?.within), bytes: None })
     }
 
     /// How many nodes keep a topic's messages, if a policy says so. `default` is the value of `--copies`.

@@ -11,7 +11,6 @@ pub(crate) mod limits;
 mod members;
 mod names;
 mod notes;
-mod older;
 mod policies;
 mod questions;
 mod unused;

@@ -51,5 +51,5 @@ pub use self::{
         bulk::{BulkStream, RecvHalf, SendHalf},
         fan_out, framed, pacing, patience,
     },
-    wiring::{MeshReady, Opening, Started, error::MeshError, start, start_at},
+    wiring::{MeshReady, Opening, Started, error::MeshError, start},
 };

@@ -71,14 +71,6 @@ pub struct Started {
     pub ended: [oneshot::Receiver<()>; 3],
 }
 
-/// [`start_at`] for a node without a past.
-///
-/// # Errors
-/// The same.
-pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, MeshError> {
-    start_at(opening, None, None, exit).await
-}
-
 /// Bind the sockets and start the tasks. On `exit`, the node leaves the mesh and the tasks end.
 ///
 /// `choice` is the address that was applied to the settings, and `previous_generation` the one in which the node has last used its
@@ -87,7 +79,7 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
 /// # Errors
 /// An address, a key or a file cannot be used.
 #[bruit_env::compiled_once]
-pub async fn start_at(
+pub async fn start(
     opening: Opening<'_>,
     choice: Option<Choice>,
     previous_generation: Option<u64>,

@@ -33,7 +33,7 @@ use crate::{
     intake,
     messages::{Answer, HOME_WAIT, Request, Stored, Wanted},
     node::{Node, arbiter},
-    outcome::{Forwarded, PublishError},
+    outcome::Forwarded,
     votes,
 };
 
@@ -77,7 +77,7 @@ struct Job {
     sequence: Option<Sequence>,
     /// When it is refused, unless it is with a home then.
     deadline: Instant,
-    answer: oneshot::Sender<Result<Stored, PublishError>>,
+    answer: oneshot::Sender<Result<Stored, Refused>>,
     _room: Room,
 }
 
@@ -135,7 +135,7 @@ impl Lines {
             .ok_or_else(|| Refused::Failed("too many publishes wait for the homes of their topics".into()))?;
         self.unanswered.fetch_add(frame.len(), Relaxed);
         let _room = Room(Arc::clone(&self.unanswered), frame.len());
-        let (answer, answered) = Forwarded::typed_channel();
+        let (answer, answered) = Forwarded::channel();
         let job =
             Job { frame, sequence: sequence.cloned(), deadline: Instant::now() + HOME_WAIT, answer, _room };
 
@@ -253,7 +253,7 @@ impl Line {
                     continue;
                 }
                 Ok(Answer::Stored(stored)) => Ok(stored),
-                Ok(Answer::Refused(why, refusal)) => Err(PublishError::of_home(refusal, &why)),
+                Ok(Answer::Refused(why, refusal)) => Err(Refused::of_home(refusal, &why)),
                 Ok(Answer::Closed(why)) => return why.map_or(End::Clean, End::Waiting),
                 Err(error) => {
                     return End::Broken(format!("the link to its home {} has broken: {error}", route.node));
@@ -342,7 +342,7 @@ impl Line {
 
     /// Put what a link has left unanswered in front again, if sending it again cannot store it twice.
     fn take_back(&self, node: &Node, end: &End) {
-        let dedupe = node.broker.policies().deduplication(self.topic.as_str());
+        let dedupe = node.broker.policies().dedupe(self.topic.as_str());
         let is_recognised = |frame: &[u8]| {
             let all = dedupe.as_ref().zip(batch::messages(frame));
             all.is_some_and(|(dedupe, all)| all.iter().all(|(content, _)| dedupe.key_of(*content).is_some()))
@@ -384,7 +384,7 @@ impl Job {
         self.answer(Err(why.into()));
     }
 
-    fn answer(self, outcome: Result<Stored, PublishError>) {
+    fn answer(self, outcome: Result<Stored, Refused>) {
         if let Some(sequence) = self.sequence.filter(|_| outcome.is_err()) {
             sequence.is_broken.store(true, Relaxed);
         }

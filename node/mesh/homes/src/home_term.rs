@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
-use bruit_broker::{Admit, Charge, Deduplication, Gate, Numbered, Refused, Signal, Staging, Ticket};
+use bruit_broker::{Admit, Charge, Dedupe, Gate, Numbered, Refused, Signal, Staging, Ticket};
 use bruit_gossip::{Deletion, Home, Name, NodeId, View};
 use bruit_wire::{
     TopicName,
@@ -48,7 +48,7 @@ pub(crate) struct HomeTerm {
     /// `None` if the topic has no home, and this node stores its own publishes.
     term: Option<u64>,
     /// The policy by which the keys were inherited.
-    dedupe: Option<Arc<Deduplication>>,
+    dedupe: Option<Arc<Dedupe>>,
     /// The topic's last deletion before that. Keys end with their topic.
     deletion: Deletion,
     inherited: RwLock<Inherited>,
@@ -301,7 +301,7 @@ impl HomeTerm {
             stamp.add_unchecked(name, term.to_string().as_bytes());
         }
         Self {
-            dedupe: policies.deduplication(topic.as_str()),
+            dedupe: policies.dedupe(topic.as_str()),
             deletion: last_deletion(node, &topic),
             topic,
             term,
@@ -349,7 +349,7 @@ impl HomeTerm {
     fn is_current(&self, node: &Node) -> bool {
         self.term.is_none()
             || (own_term(node, &self.topic) == self.term
-                && node.broker.policies().deduplication(self.topic.as_str()) == self.dedupe
+                && node.broker.policies().dedupe(self.topic.as_str()) == self.dedupe
                 && last_deletion(node, &self.topic) == self.deletion)
     }
 

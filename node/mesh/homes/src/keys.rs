@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, Dedupe, Deduplication, Gate, HeldKeys, KeyAges, Topic, millis};
+use bruit_broker::{Broker, Dedupe, Gate, HeldKeys, KeyAges, Topic, millis};
 use bruit_gossip::{NodeId, View};
 use bruit_replication::drain;
 use bruit_wire::{
@@ -68,7 +68,7 @@ impl Inherited {
     pub(crate) fn find(
         &self,
         broker: &Broker,
-        dedupe: Option<&Deduplication>,
+        dedupe: Option<&Dedupe>,
         messages: &[Message<'_>],
     ) -> Vec<Option<Place>> {
         let Some(dedupe) = dedupe.filter(|_| !self.keys.is_empty()) else { return Vec::new() };
@@ -146,7 +146,7 @@ impl Inherited {
     }
 }
 
-fn hash(dedupe: &Deduplication, content: Content<'_>) -> Option<KeyHash> {
+fn hash(dedupe: &Dedupe, content: Content<'_>) -> Option<KeyHash> {
     digest(&SHA256, &dedupe.key_of(content)?).as_ref().first_chunk().copied()
 }
 
@@ -181,7 +181,7 @@ pub(crate) async fn inherit(
     node: &Arc<Node>,
     topic: TopicName,
     term: u64,
-    dedupe: &Deduplication,
+    dedupe: &Dedupe,
 ) -> Result<Inherited, String> {
     let collecting = Arc::clone(node);
     let began = Instant::now();
@@ -304,7 +304,7 @@ async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> 
 /// Read one page of the keys that this node stores.
 pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &KeysOf) -> io::Result<Keys> {
     let none = || Keys { keys: Vec::new(), next: None, clock_ms: node.env.wall_ms(), times: Vec::new() };
-    let Some(dedupe) = node.broker.policies().deduplication(topic.as_str()) else { return Ok(none()) };
+    let Some(dedupe) = node.broker.policies().dedupe(topic.as_str()) else { return Ok(none()) };
     if from.is_none() {
         // A repeat will be answered with `OK`. So what is staged has to be read too, and to be on two disks.
         drain::flush(&node.broker).await;

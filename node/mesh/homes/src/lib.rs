@@ -36,7 +36,6 @@ mod keys;
 mod mandate;
 mod messages;
 mod node;
-mod older;
 mod outcome;
 mod quorum;
 mod replays;
@@ -59,8 +58,7 @@ pub use self::{
     fifo_migration::is_home_text,
     forward::Sequence,
     messages::{HOME_WAIT, Place, Stored},
-    older::{Oldest, OldestTerms},
-    outcome::{Forwarded, PublishError},
+    outcome::Forwarded,
     replays::Replay,
 };
 

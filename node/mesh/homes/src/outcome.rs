@@ -10,16 +10,13 @@ use tokio::sync::oneshot;
 
 use crate::messages::Stored;
 
-/// Why a publish is refused.
-pub type PublishError = Refused;
-
 /// The answer to a batch.
 #[derive(Debug)]
 pub struct Forwarded(oneshot::Receiver<Result<Stored, Refused>>);
 
 impl Forwarded {
     /// An answer, and the means to give it.
-    pub fn typed_channel() -> (oneshot::Sender<Result<Stored, Refused>>, Self) {
+    pub fn channel() -> (oneshot::Sender<Result<Stored, Refused>>, Self) {
         let (respond, response) = oneshot::channel();
         (respond, Self(response))
     }

@@ -166,7 +166,7 @@ fn successor(
     // A member that has had the topic may come back with messages and keys that nobody else has.
     let has_had_topic =
         view.member(current).is_some_and(|it| !it.is_live() && view.missed(current, topic.as_str()));
-    let may_have_keys = node.broker.policies().deduplication(topic.as_str()).is_some();
+    let may_have_keys = node.broker.policies().dedupe(topic.as_str()).is_some();
     let is_awaited = has_had_topic && (may_have_keys || !node.has_left_nothing(view, current));
     let has_waited = away.has_lasted(&current, UNKNOWN_FOR) || node.mesh.was_written_off(current);
     (!is_awaited && has_waited && first_replica.is_none() && fit(view).next() == Some(me))

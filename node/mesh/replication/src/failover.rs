@@ -77,7 +77,7 @@ impl Replication {
 
     /// Serve those topics of an owner that are not served yet. Return how many they are.
     fn serve(&self, owner: NodeId, view: &View) -> usize {
-        let topics = self.broker.take_over_prepared(
+        let topics = self.broker.take_over(
             owner.bits(),
             |topic, channel| self.is_gone_by_time(view, topic, channel),
             |topic| view.lasting_channels(topic),

@@ -123,21 +123,6 @@ impl Replication {
     #[bruit_env::compiled_once]
     pub async fn start(
         config: &Config,
-        env: &Env,
-        broker: &Arc<Broker>,
-        mesh: &MeshHandle,
-        exit: Exiting,
-    ) -> io::Result<Arc<Self>> {
-        Self::start_with(config, &Options::default(), env, broker, mesh, exit).await
-    }
-
-    /// The same with the node's options.
-    ///
-    /// # Errors
-    /// The data directory cannot be read.
-    #[bruit_env::compiled_once]
-    pub async fn start_with(
-        config: &Config,
         options: &Options,
         env: &Env,
         broker: &Arc<Broker>,

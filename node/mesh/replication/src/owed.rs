@@ -227,7 +227,7 @@ impl Replication {
 
     /// How much of a home's messages the next one needs. It learns the keys of `dedupe` from the history.
     pub fn extent_for_next_home(&self, topic: &TopicName) -> Extent {
-        if self.broker.policies().deduplication(topic.as_str()).is_some() {
+        if self.broker.policies().dedupe(topic.as_str()).is_some() {
             Extent::History
         } else {
             Extent::Backlog

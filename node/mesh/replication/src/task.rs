@@ -87,7 +87,7 @@ impl Route {
 
     pub(super) fn opening(&self, me: NodeId, generation: u64) -> Frame {
         if self.owner == me {
-            Frame::Open { generation, owners: vec![me.bits()], is_current: true }
+            Frame::Open { generation, owners: vec![me.bits()] }
         } else {
             Frame::OpenFor { generation, owner: self.owner.bits() }
         }

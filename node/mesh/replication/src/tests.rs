@@ -78,7 +78,7 @@ impl Host {
             http: None,
             retired: false,
         };
-        let mesh = bruit_cluster::start(joining, &exiting).await.unwrap().handle;
+        let mesh = bruit_cluster::start(joining, None, None, &exiting).await.unwrap().handle;
         Self { config, env, broker, mesh, exiting, _exit: exit, _dir: dir }
     }
 
@@ -95,16 +95,14 @@ impl Host {
 
     async fn replicate(&self) -> Arc<Replication> {
         let Self { config, env, broker, mesh, exiting, .. } = self;
-        Replication::start_with(config, &Default::default(), env, broker, mesh, exiting.clone())
-            .await
-            .unwrap()
+        Replication::start(config, &Default::default(), env, broker, mesh, exiting.clone()).await.unwrap()
     }
 
     /// Open a stream as an owner does.
     async fn open(&self, replica: &Self) -> (SendHalf, Frames) {
         let peer = self.mesh.view().member(replica.mesh.node_id()).unwrap().peer;
         let BulkStream { mut send, recv, .. } = self.mesh.open_bulk(&peer, Purpose::Copy).await.unwrap();
-        let open = Frame::Open { generation: 1, owners: vec![self.mesh.node_id().bits()], is_current: true };
+        let open = Frame::Open { generation: 1, owners: vec![self.mesh.node_id().bits()] };
         put(&mut send, &[open]).await.unwrap();
         (send, Frames::new(recv))
     }
@@ -281,25 +279,12 @@ async fn a_message_that_is_fetched_during_a_reload_is_served() {
     timeout(PATIENCE, until_served(3)).await.expect("all messages are served");
 }
 
-/// A background that can stand still, beside a thread for gossip that does not.
-#[derive(Debug)]
-struct BesideGossip(Stalling);
-
-impl Spawn for BesideGossip {
-    fn spawn(&self, task: BoxFut<'static, ()>) {
-        self.0.spawn(task);
-    }
-
-    fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
-        Some(real::spawn(Handle::current()))
-    }
-}
-
 #[tokio::test]
 async fn a_node_whose_background_stands_still_is_down_only_if_gossip_shares_it() {
     let is_stalled = Arc::new(AtomicBool::new(false));
     let stalling = || Stalling(Arc::clone(&is_stalled));
-    let apart = Host::pair(Env { background: Arc::new(BesideGossip(stalling())), ..env() }).await;
+    let gossip = Some(real::spawn(Handle::current()));
+    let apart = Host::pair(Env { background: Arc::new(stalling()), gossip, ..env() }).await;
     let shared = Host::pair(Env { background: Arc::new(stalling()), ..env() }).await;
     let state = |(peer, busy): &(Host, Host)| peer.mesh.view().member(busy.mesh.node_id()).unwrap().state;
 

@@ -47,7 +47,6 @@ use self::{application::Application, budget::Budget, pusher::Pusher, source::Own
 pub use self::{
     report::{PushFigures, TroubledPush},
     source::{Declare, LastDeletion, Pulled, Source, SourceError, Terms, Wanted},
-    subscription::Declarations,
     verdict::Status,
 };
 
@@ -79,7 +78,7 @@ pub struct Setup<'a> {
 struct Shared {
     env: Env,
     source: Arc<dyn Source>,
-    declarations: Option<Declarations>,
+    declarer: Option<Arc<dyn Declare>>,
     grace_period: Duration,
     refusals: LogThrottle,
     /// How many [`Held`] live.
@@ -100,22 +99,10 @@ struct News {
 pub struct Held(Arc<Shared>);
 
 impl Pushes {
-    /// Begin to push what the settings name.
+    /// Begin to push what the settings name. `declarer` sets the policies of the entries that have any.
     pub fn start(
         config: &Config,
-        env: &Env,
-        broker: &Arc<Broker>,
-        mesh: &MeshHandle,
-        pulls: &Arc<Pulls>,
-        exit: &Exiting,
-    ) -> Arc<Self> {
-        Self::start_with(config, None, env, broker, mesh, pulls, exit)
-    }
-
-    /// The same, for entries that may have policies.
-    pub fn start_with(
-        config: &Config,
-        declarations: Option<Declarations>,
+        declarer: Option<Arc<dyn Declare>>,
         env: &Env,
         broker: &Arc<Broker>,
         mesh: &MeshHandle,
@@ -132,9 +119,9 @@ impl Pushes {
             unsent_max,
             grace_period: config.push_grace_period,
         };
-        Self::from_source_with(
+        Self::from_source(
             setup,
-            declarations,
+            declarer,
             env,
             Arc::new(OwnNode { broker, mesh: mesh.clone(), pulls, longest_delay }),
             exit,
@@ -142,15 +129,15 @@ impl Pushes {
     }
 
     /// Begin to push the messages of any `source`.
-    pub fn from_source_with(
+    pub fn from_source(
         setup: Setup<'_>,
-        declarations: Option<Declarations>,
+        declarer: Option<Arc<dyn Declare>>,
         env: &Env,
         source: Arc<dyn Source>,
         exit: &Exiting,
     ) -> Arc<Self> {
         let shared = Arc::new(Shared {
-            declarations,
+            declarer,
             env: env.clone(),
             source,
             grace_period: setup.grace_period,

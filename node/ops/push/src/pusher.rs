@@ -85,7 +85,7 @@ impl Pusher {
             shared: Arc::clone(shared),
             queue,
             application: Arc::clone(application),
-            subscription: Subscription::new(&application.target, shared.declarations.as_ref()),
+            subscription: Subscription::new(&application.target, shared.declarer.as_ref()),
             standing: Mutex::default(),
             ends_at: Mutex::default(),
             rested: Rising::default(),

@@ -10,14 +10,6 @@ use parking_lot::Mutex;
 
 use crate::source::{Declare, LastDeletion, Pulled, Source, SourceError, Wanted};
 
-/// What the entries declare, and who does that for them.
-#[derive(derive_more::Debug)]
-#[debug("{entries:?}")]
-pub struct Declarations {
-    pub entries: Vec<PushDeclaration>,
-    pub declarer: Arc<dyn Declare>,
-}
-
 pub(crate) struct Subscription {
     /// `None` if its entry has no policies. It then needs no permission to declare.
     declares: Option<(Arc<dyn Declare>, PushDeclaration)>,
@@ -33,10 +25,9 @@ struct State {
 }
 
 impl Subscription {
-    pub(crate) fn new(target: &PushTarget, declarations: Option<&Declarations>) -> Self {
-        let declares = declarations.and_then(|Declarations { entries, declarer }| {
-            Some((Arc::clone(declarer), entries.iter().find(|it| it.belongs_to(target))?.clone()))
-        });
+    pub(crate) fn new(target: &PushTarget, declarer: Option<&Arc<dyn Declare>>) -> Self {
+        let declarer = declarer.filter(|_| !target.declaration.policies.is_empty());
+        let declares = declarer.map(|declarer| (Arc::clone(declarer), target.declaration.clone()));
         let state = State { has_to_declare: declares.is_some(), ..State::default() };
         Self { declares, state: Mutex::new(state) }
     }

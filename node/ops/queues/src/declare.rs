@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bruit_broker::{ARRANGEMENTS, Deduplication, default_key, plain_key};
+use bruit_broker::{ARRANGEMENTS, Dedupe, default_key, plain_key};
 use bruit_cluster::{Creation, ask::Missing, defaults::Declaring, policies::Setting};
 use bruit_gossip::Name;
 use serde::Serialize;
@@ -46,7 +46,7 @@ impl Queues {
     /// # Errors
     /// A policy is refused, and nothing was done. Or there is no room for a name.
     #[bruit_env::compiled_once]
-    pub async fn run_declaration(
+    pub async fn declare(
         &self,
         name: &Name,
         typed: &[(&str, String)],
@@ -181,7 +181,7 @@ fn warning(withheld: &Setting, was: Option<&str>, kept: Option<&str>) -> String 
 
 /// Whether this is a `dedupe` with the keys of several versions.
 fn has_several_keys(key: &str, value: &str) -> bool {
-    key == "dedupe" && Deduplication::parse(value).is_some_and(|it| it.single_key().is_none())
+    key == "dedupe" && Dedupe::parse(value).is_some_and(|it| it.single_key().is_none())
 }
 
 fn defaults<'a>(name: &Name, typed: &'a [(&str, String)]) -> Result<Defaults<'a>, Error> {

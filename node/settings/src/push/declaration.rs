@@ -1,7 +1,7 @@
 //! The keys of `/declare` in a push entry: `max-attempts=3 only="json:/country = de,at"`. A value in quotes is a JSON string.
 
-use bruit_broker::{ALL_DECLARABLE, ARRANGEMENTS, Policy, PolicyKind, default_key};
-use bruit_config::PushDeclaration;
+use bruit_broker::{ARRANGEMENTS, DECLARABLE, Policy, PolicyKind, default_key};
+use bruit_config::{PushDeclaration, PushTarget};
 use bruit_wire::TopicName;
 
 /// The policy `concurrency`. Under its own name, that is the limit of one node or sidecar.
@@ -18,7 +18,7 @@ fn key_of(policy: &'static str) -> &'static str {
 }
 
 fn policy_of(key: &str) -> Option<&'static str> {
-    ALL_DECLARABLE.into_iter().find(|policy| key_of(policy) == key)
+    DECLARABLE.into_iter().find(|policy| key_of(policy) == key)
 }
 
 /// Whether [`set`] is responsible for a key.
@@ -28,12 +28,13 @@ pub(super) fn has_key(key: &str) -> bool {
 
 /// The keys that an entry may have, for an error.
 pub(super) fn keys() -> String {
-    let policies = ALL_DECLARABLE.into_iter().filter(|policy| !is_for_topics(policy));
+    let policies = DECLARABLE.into_iter().filter(|policy| !is_for_topics(policy));
     Vec::from_iter(policies.map(key_of).chain([FORCE])).join(", ")
 }
 
 /// Take one `KEY=VALUE`. What every node would refuse stops the start.
-pub(super) fn set(declaration: &mut PushDeclaration, key: &str, written: &str) -> Result<(), String> {
+pub(super) fn set(target: &mut PushTarget, key: &str, written: &str) -> Result<(), String> {
+    let PushTarget { topic, channel, declaration, .. } = target;
     let value = match written.starts_with(['"', '\'']) {
         true => serde_json::from_str(written).map_err(|_| {
             format!(r#"needs {key}="VALUE" in double quotes, with \" and \\ inside as in JSON"#)
@@ -48,12 +49,12 @@ pub(super) fn set(declaration: &mut PushDeclaration, key: &str, written: &str) -
     if is_for_topics(policy) {
         return Err(format!("cannot have {key}, which is a topic's policy: have its publisher declare it"));
     }
-    let topic = declaration.topic.replace('*', "x");
-    if declaration.channel.is_ephemeral() || TopicName::new(&topic).is_ok_and(|it| it.is_ephemeral()) {
+    let topic = topic.replace('*', "x");
+    if channel.is_ephemeral() || TopicName::new(&topic).is_ok_and(|it| it.is_ephemeral()) {
         return Err(format!("cannot have {key} for an #ephemeral name: match it with `bruit policy set`"));
     }
     if !value.is_empty() {
-        let pattern = format!("{topic}/{}", declaration.channel);
+        let pattern = format!("{topic}/{channel}");
         let typed = Policy { pattern, key: default_key(policy), value: value.clone() }.typed();
         typed.map_err(|why| format!("has an invalid {key}: {why}"))?;
     }

@@ -59,7 +59,7 @@ impl BufferHost {
                     Ok(sidecar) => {
                         drop(ready_tx.send(Ok(())));
                         terminating.told().await;
-                        sidecar.stop(STOP_TIMEOUT).await;
+                        sidecar.stop(STOP_TIMEOUT, false).await;
                     }
                     Err(error) => drop(ready_tx.send(Err(error))),
                 }
@@ -86,7 +86,7 @@ async fn open(board: &Arc<Board>, producer: &Producer, directory: PathBuf, env: 
     let (name, size) = (&producer.name, producer.buffer.unwrap_or_default());
     let nodes = FaultProxy::client(board, board.plan.entrance_of(producer), name).start(env.clone())?;
     let segment_size = board.plan.is_simulated().then_some(SIMULATED_SEGMENT);
-    let local = bruit_node::open_buffer_with(env, &directory, size, BODY_MAX, segment_size).await;
+    let local = bruit_node::open_buffer(env, &directory, size, BODY_MAX, segment_size).await;
     let buffer = Buffer::start(local.map_err(Error::msg)?, &nodes, name);
 
     let handle = Arc::downgrade(&buffer);

@@ -33,7 +33,7 @@ impl Plan {
     /// Every policy, protocol and command that there is, each with whether the plan uses it in a `topic/channel`.
     fn uses(&self, queue: &str) -> Vec<(String, bool)> {
         let topic = topic_of(queue);
-        let policies = bruit_policy::ALL_KEYS.map(|(key, _)| match key {
+        let policies = bruit_policy::KEYS.map(|(key, _)| match key {
             // A topic with channels cannot have it.
             STORE => (key, self.sources(topic).any(|source| self.policy(source, key).is_some())),
             _ => (key, self.policy(queue, key).is_some()),

@@ -51,6 +51,7 @@ impl Plan {
                 health: Url::parse(&format!("http://127.0.0.1:{port}/health"))
                     .filter(|_| consumer.has_health),
                 content_type: None,
+                declaration: Default::default(),
             })
         })
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bruit_config::{Config, Options};
-use bruit_settings::{Flags, Persona, Resolved};
+use bruit_settings::{Flags, Persona, Settings};
 
 use super::Plan;
 
@@ -58,14 +58,14 @@ pub(super) fn resolve(
         }
     }
     let variables = all.into_iter().map(variable).map(|(name, value)| (name.into(), value.into()));
-    match Resolved::from_flags(Persona::Bruit, &Flags::default(), variables) {
-        Ok(Resolved { mut settings, options }) if problems.is_empty() && settings.warnings.is_empty() => {
+    match Settings::from_flags(Persona::Bruit, &Flags::default(), variables) {
+        Ok(mut settings) if problems.is_empty() && settings.warnings.is_empty() => {
             if borrows_region {
                 settings.config.topology_region.clear();
             }
-            return Ok((settings.config, options));
+            return Ok((settings.config, settings.options));
         }
-        Ok(resolved) => problems.extend(resolved.settings.warnings),
+        Ok(settings) => problems.extend(settings.warnings),
         Err(error) => problems.extend(error.0),
     }
     Err(problems)

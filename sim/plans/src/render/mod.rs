@@ -46,7 +46,7 @@ impl Report {
             let cells = row.iter().enumerate().map(|(column, cell)| format!("{cell:0$}", width(column)));
             text += &format!("{}\n", String::from_iter(cells).trim_end());
         }
-        text + "\n" + &self.remarks().join("\n") + "\n" + self.example().unwrap_or_default()
+        text + "\n" + &self.remarks().join("\n") + "\n" + self.example.as_deref().unwrap_or_default()
     }
 
     /// What happened, a line for each event.
@@ -122,11 +122,6 @@ impl Report {
         let others =
             by_reason.iter().map(|(reason, all)| format!("not tested: {} ({reason})", all.join(", ")));
         tested.into_iter().chain(others).collect()
-    }
-
-    /// What has happened to one message that the program got wrong.
-    pub fn example(&self) -> Option<&str> {
-        self.example.as_deref()
     }
 
     fn outcome(&self) -> Vec<String> {

@@ -45,7 +45,7 @@ async fn messages_arrive_with_their_headers_and_come_again_until_they_are_acknow
 async fn only_the_bad_message_of_a_batch_is_refused() {
     let mut config = Config::default();
     config.limits.max_msg_size = 100;
-    let node = Embedded::start_with(config).await.unwrap();
+    let node = Embedded::start_with_options(config, Default::default()).await.unwrap();
     let client = Client::connect(node.address()).await.unwrap();
     let (before, large, after) = tokio::join!(
         client.publish("t", "a"),

@@ -197,7 +197,7 @@ impl Connection {
         let failed = |why: Refused| refused("PUB", &why);
         let topic = self.topic(name).map_err(failed)?;
         let Group { count, taken, error } = if let Some(timestamp) = self.fast_path(&topic) {
-            let mut stager = topic.stager(timestamp).map_err(failed)?;
+            let mut stager = topic.stager(timestamp, Charge::Publish).map_err(failed)?;
             let group = self
                 .take_group(name, (body, behind), GROUP_MAX, |body| stager.push(0, std::iter::once(body)));
             self.outbox.acknowledge(stager.finish(Some(&self.client.signal)), group.count, "PUB");
@@ -302,7 +302,7 @@ impl Connection {
             return self.route(&topic, &Vec::from_iter(messages), 1, command);
         };
         let due = topic.due(delay).map_err(failed)?;
-        let mut stager = topic.stager(timestamp).map_err(failed)?;
+        let mut stager = topic.stager(timestamp, Charge::Publish).map_err(failed)?;
         stager.reserve(count, bytes);
         match with_headers {
             Some(messages) => stager.push_with_headers(due, &messages),

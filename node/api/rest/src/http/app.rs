@@ -116,7 +116,7 @@ impl App {
             route.method == Method::POST && matches!(route.right, Right::Publish | Right::Consume)
         });
         let background = &self.state.env.background;
-        let away = (!moves_messages && background.for_requests().is_some()).then(|| Arc::clone(background));
+        let away = (!moves_messages && self.state.env.requests.is_some()).then(|| Arc::clone(background));
         let answer = Box::pin(async move { self.answer(request).await });
         let Some(background) = away else { return answer };
         Box::pin(async move {

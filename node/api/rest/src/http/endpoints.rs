@@ -2,7 +2,7 @@
 //!
 //! Whatever requires `Admin` is audited unless its row says otherwise. A test holds the manual's page `http` to this table.
 
-use bruit_broker::ALL_DECLARABLE;
+use bruit_broker::DECLARABLE;
 use bruit_http::{
     own::Own,
     reply,
@@ -93,7 +93,7 @@ fn changes() -> Vec<Route> {
         post("/declare", Admin, change::declare)
             .or_own(Own::Channel)
             .takes(&QUEUE)
-            .takes(&ALL_DECLARABLE.map(text))
+            .takes(&DECLARABLE.map(text))
             .takes(&[flag("force")]),
         post("/policies/set", Admin, policies::set)
             .or_own(Own::Pattern("pattern"))

@@ -106,13 +106,16 @@ impl Fixture {
             tcp: ([127, 0, 0, 1], ports.tcp).into(),
             http: Some(([127, 0, 0, 1], ports.http).into()),
         };
-        let mesh = bruit_cluster::start(joining, &exiting).await.unwrap().handle;
+        let mesh = bruit_cluster::start(joining, None, None, &exiting).await.unwrap().handle;
         config.log.set = Arc::new(|_| true);
         let config = Arc::new(config);
-        let replication = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await.unwrap();
+        let replication =
+            Replication::start(&config, &Default::default(), &env, &broker, &mesh, exiting.clone())
+                .await
+                .unwrap();
         let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
         let pulls = Pulls::start(&config, &env, &broker, &relays, mesh.node_id(), &exiting);
-        let pushes = bruit_push::Pushes::start(&config, &env, &broker, &mesh, &pulls, &exiting);
+        let pushes = bruit_push::Pushes::start(&config, None, &env, &broker, &mesh, &pulls, &exiting);
         let homes = bruit_homes::Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);
         let watch = Watch::start(&env, &config, &broker, &mesh, &replication, &pushes, exiting);
         let figures = NodeParts {

@@ -63,7 +63,7 @@ pub use bruit_queues::{
         find::{ChannelStory, Found, State, Story},
         message::{MESSAGES_MAX, Message},
         peek::Messages,
-        read::{POSITION_IN_URL_MAX, Reading},
+        read::Reading,
         tail::Page,
         target::Gone,
     },

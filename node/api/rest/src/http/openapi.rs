@@ -3,7 +3,7 @@
 //! A test holds the manual to the table, so each endpoint is described in one place. The manual also names the parameters of
 //! NSQ's endpoints, which the table lacks because they are not checked.
 
-use bruit_broker::ALL_KEYS;
+use bruit_broker::KEYS;
 use bruit_config::BRUIT_VERSION;
 use bruit_http::rights::Right;
 use serde_json::{Map, Value, json};
@@ -149,7 +149,7 @@ fn parameter(route: &Route, name: &str, descriptions: &Value) -> Value {
     }
     let description =
         [format!("{} {name}", route.path), name.to_owned()].into_iter().find_map(|key| descriptions.get(key));
-    let of_policy = ALL_KEYS.iter().find(|(key, _)| *key == name && route.path == "/declare");
+    let of_policy = KEYS.iter().find(|(key, _)| *key == name && route.path == "/declare");
     let description =
         of_policy.map_or_else(|| json!(description), |(_, what)| json!(format!("The default for {what}")));
     json!({ "name": name, "in": "query", "required": is_required(route, name), "description": description, "schema": schema })

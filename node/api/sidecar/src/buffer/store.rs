@@ -90,7 +90,7 @@ impl Buffer {
         let charge = self.charge(name, contents);
         let topic = self.broker.topic_for_publish(name, charge).map_err(refusal)?;
         topic.channel_or_create(&self.channel).map_err(refusal)?;
-        let mut stager = topic.stager_charged(self.broker.clock().timestamp(), charge).map_err(refusal)?;
+        let mut stager = topic.stager(self.broker.clock().timestamp(), charge).map_err(refusal)?;
         // Scheduled messages wait in the mesh, where they come on time even if this host is cut off by then.
         stager.push_with_headers(0, contents);
         let ticket = stager.finish(None);

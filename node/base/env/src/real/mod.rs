@@ -46,6 +46,8 @@ pub fn env(data_plane: Handle, background: Handle) -> Env {
         wall: Arc::new(SystemClock),
         spawn: spawn(data_plane),
         background: spawn(background),
+        requests: None,
+        gossip: None,
         queries: None,
         client_threads: None,
     }
@@ -60,13 +62,7 @@ pub fn net(accepted_max: Option<usize>) -> Arc<dyn Net> {
 /// Starts tasks on `runtime`.
 #[must_use]
 pub fn spawn(runtime: Handle) -> Arc<dyn Spawn> {
-    Arc::new(TokioSpawn { runtime, requests: None, gossip: None })
-}
-
-/// Starts tasks on `runtime`, and those [for requests](Spawn::for_requests) and [for gossip](Spawn::for_gossip) on others.
-#[must_use]
-pub fn spawn_beside(runtime: Handle, requests: Handle, gossip: Handle) -> Arc<dyn Spawn> {
-    Arc::new(TokioSpawn { runtime, requests: Some(spawn(requests)), gossip: Some(spawn(gossip)) })
+    Arc::new(TokioSpawn { runtime })
 }
 
 struct SystemEntropy(Platform);
@@ -88,21 +84,11 @@ impl WallClock for SystemClock {
 #[derive(Debug)]
 struct TokioSpawn {
     runtime: Handle,
-    requests: Option<Arc<dyn Spawn>>,
-    gossip: Option<Arc<dyn Spawn>>,
 }
 
 impl Spawn for TokioSpawn {
     fn spawn(&self, task: BoxFut<'static, ()>) {
         self.runtime.spawn(task);
-    }
-
-    fn for_requests(&self) -> Option<Arc<dyn Spawn>> {
-        self.requests.clone()
-    }
-
-    fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
-        self.gossip.clone()
     }
 }
 

@@ -53,7 +53,7 @@ struct Written<'a> {
 
 /// # Errors
 /// The batch is malformed, or one of its messages is.
-pub fn read(json: &[u8]) -> Result<Vec<Entry>, Invalid> {
+pub fn parse(json: &[u8]) -> Result<Vec<Entry>, Invalid> {
     // The parser's error may quote a whole body.
     let invalid = |why: String, index| Invalid {
         why: format!(r#"{why:.300}; a batch is {{"messages":[{{"body":"text"}}]}}"#),
@@ -65,17 +65,6 @@ pub fn read(json: &[u8]) -> Result<Vec<Entry>, Invalid> {
         written.decode().map_err(|why| invalid(format!("message {}: {why}", index + 1), Some(index)))
     };
     messages.into_iter().enumerate().map(decode).collect()
-}
-
-/// # Errors
-/// The sentence of [`read`].
-pub fn parse(json: &[u8]) -> Result<Vec<Entry>, String> {
-    read(json).map_err(|invalid| invalid.why)
-}
-
-/// The index of [`read`].
-pub fn first_invalid(json: &[u8]) -> Option<usize> {
-    read(json).err()?.index
 }
 
 /// Read the list, and stop at its limit: an entry takes far more memory than `{}`.
@@ -150,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_refusal_has_the_index_of_its_message_unless_the_whole_batch_is_malformed() {
-        assert_eq!(read(br#"{"messages":[{"body":"a"},{"body_base64":"Yg=="}]}"#).unwrap()[1].body, b"b");
+        assert_eq!(parse(br#"{"messages":[{"body":"a"},{"body_base64":"Yg=="}]}"#).unwrap()[1].body, b"b");
         let too_many = format!(r#"{{"messages":[{}{{}}]}}"#, "{},".repeat(MESSAGES_MAX));
         for (json, says, index) in [
             (r#"{"messages":[{"body":"a"},{},{}]}"#, "message 2: the body is empty;", Some(1)),
@@ -158,7 +147,7 @@ mod tests {
             (r#"{"messages":[]}"#, "invalid length 0", None),
             (&too_many, "invalid length 1001", None),
         ] {
-            let invalid = read(json.as_bytes()).err().unwrap();
+            let invalid = parse(json.as_bytes()).err().unwrap();
             assert!(invalid.why.starts_with(says) && invalid.index == index, "{invalid:?}");
         }
     }

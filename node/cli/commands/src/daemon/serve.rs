@@ -94,8 +94,8 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     env.net = net;
     let requests = one_thread("bruit-requests").context("cannot start the thread for HTTP")?;
     let gossip = one_thread("bruit-gossip").context("cannot start the thread for gossip")?;
-    env.background =
-        real::spawn_beside(background.handle().clone(), requests.handle().clone(), gossip.handle().clone());
+    env.requests = Some(real::spawn(requests.handle().clone()));
+    env.gossip = Some(real::spawn(gossip.handle().clone()));
     let queries = one_thread("bruit-queries").context("cannot start the thread for queries")?;
     env.queries = Some(real::spawn(queries.handle().clone()));
     let client_threads = client_threads(settings.config.client_threads)?;

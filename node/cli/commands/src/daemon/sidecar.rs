@@ -6,7 +6,7 @@ mod environment;
 use std::{path::PathBuf, pin::pin, process::ExitCode, time::Duration};
 
 use anyhow::Context;
-use bruit_client::{Builder, node_address};
+use bruit_client::{Builder, nodes::node_address};
 use bruit_env::{Reload, real};
 use bruit_fetch::{HttpServer, Proxy};
 use bruit_node::PushTarget;
@@ -23,7 +23,7 @@ use super::systemd;
 use crate::{
     client::Access,
     log,
-    settings::{self, PushEntries, SettingsError},
+    settings::{self, SettingsError},
     system::{RELOADING, StopSignals, has_terminal, hostname, pass_on},
 };
 
@@ -107,7 +107,7 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     let variables = Environment::new(std::env::vars_os());
     let seeds = variables.nodes(&args.node).map_err(anyhow::Error::msg)?;
     let proxy = variables.proxy(args.proxy.as_deref()).map_err(wrong)?;
-    let PushEntries { targets, declarations } = variables.push(&args.push).map_err(wrong)?;
+    let targets = variables.push(&args.push).map_err(wrong)?;
     let settings = args.settings(targets)?;
     log::start(&bruit_node::LogControl::default())?;
     // Before a missing node is refused: a misspelt variable may be why.
@@ -129,7 +129,7 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     let credentials = Credentials::load(&access, &env, &nodes).await?;
     let mut local = None;
     if let Some(dir) = &args.buffer {
-        let opened = bruit_node::open_buffer(&env, dir, args.buffer_size, settings.body_max).await;
+        let opened = bruit_node::open_buffer(&env, dir, args.buffer_size, settings.body_max, None).await;
         local = Some(opened.map_err(anyhow::Error::msg)?);
     }
     let (tcp, http) = (
@@ -151,7 +151,7 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
         "bruit {version} sidecar {name}\n{metrics_line}TCP: listening on {tcp_address}\nHTTP: listening on {http_address}\n"
     ));
     let buffer = local.map(|local| Buffer::start(local, &nodes, name));
-    let sidecar = Sidecar::start_with(&settings, &env, &nodes, tcp, http, buffer.clone(), declarations);
+    let sidecar = Sidecar::start(&settings, &env, &nodes, tcp, http, buffer.clone());
     credentials.report_to(&sidecar);
     if let Some(listener) = metrics {
         sidecar.serve_metrics(&env, listener);
@@ -172,7 +172,7 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     }
     select! {
         biased;
-        () = sidecar.stop_with(args.stop_timeout, args.drain_on_stop) => Ok(ExitCode::SUCCESS),
+        () = sidecar.stop(args.stop_timeout, args.drain_on_stop) => Ok(ExitCode::SUCCESS),
         code = signals.next() => Ok(ExitCode::from(code as u8)),
         () = following => Ok(ExitCode::FAILURE),
     }
@@ -222,14 +222,11 @@ impl SidecarArgs {
                 .to_owned());
         }
 
-        let mut builder = Builder::of_servers(seeds.to_vec())
-            .proxy(proxy)
-            .trust(access.trust.clone())
-            .patience(self.node_timeout);
-        builder = match self.spread {
-            Some(spreads) => builder.spread(spreads),
-            None => builder.spread_unless_local(),
-        };
+        let mut builder =
+            Builder::for_sidecar(seeds.to_vec(), access.trust.clone(), proxy).patience(self.node_timeout);
+        if let Some(spreads) = self.spread {
+            builder = builder.spread(spreads);
+        }
         if let Some(port) = self.node_tcp_port {
             builder = builder.tcp_port(port);
         }

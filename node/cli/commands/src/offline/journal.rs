@@ -459,7 +459,7 @@ mod tests {
         let (dir, second, end) = journal();
         flip(&dir, second + 40);
         assert_eq!(verified(&dir), (0, "whole: 1 segments, 1 records, 2 messages\n".to_owned()));
-        let sealed = SealedSegment { number: 1, stamp: STAMP, end: end as u64, index: 0, has_headers: false };
+        let sealed = SealedSegment { number: 1, stamp: STAMP, end: end as u64, index: 0 };
         let checkpoint = Checkpoint { replay_from: 2, segments: vec![sealed], ..Checkpoint::default() };
         fs::write(dir.path().join(checkpoint_name(2)), checkpoint.encode()).unwrap();
         let (code, output) = verified(&dir);

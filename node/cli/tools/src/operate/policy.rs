@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, env, process::ExitCode};
 
 use anyhow::{anyhow, bail};
 use bruit_access::http_client::escaped;
-use bruit_broker::{ALL_KEYS, SQS_HOME, UNCLAIMED, UNUSED, is_route, plain_key};
+use bruit_broker::{KEYS, SQS_HOME, UNCLAIMED, UNUSED, is_route, plain_key};
 use bruit_cluster::ask::{At, Missing};
 use bruit_rest::http::{HomeRow, Losses, PolicyRow};
 use bruit_wire::human::{counted, grouped};
@@ -36,7 +36,7 @@ const QUEUES_NAMED: usize = 5;
 #[command(after_help = format!(
     "Policies:\n{}\nFor each of them the most specific pattern decides. A change applies to all nodes. Those that are \
      down pick it up when they return.",
-    ALL_KEYS.iter().map(|(key, what)| format!("  {key:<14} {what}\n")).collect::<String>()
+    KEYS.iter().map(|(key, what)| format!("  {key:<14} {what}\n")).collect::<String>()
 ))]
 pub struct PolicyArgs {
     #[command(subcommand)]

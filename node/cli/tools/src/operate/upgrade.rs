@@ -118,7 +118,7 @@ async fn warnings(http: &Http, upgraded: &Upgraded<'_>) -> anyhow::Result<Vec<St
     let mut all_keys = 0_u64;
     for topic in queues.topics.iter().filter(|it| ![EVENTS, ERRORS].contains(&it.topic.as_str())) {
         let name = &topic.topic;
-        if let Some(within) = policies.deduplication(name).map(|dedupe| dedupe.within) {
+        if let Some(within) = policies.dedupe(name).map(|dedupe| dedupe.within) {
             let keys = keys_of(topic, stored.get(name).copied().unwrap_or(0), within, &policies);
             all_keys = all_keys.saturating_add(keys);
             warnings.extend(is_near(keys, FORMER_KEYS_MAX).then(|| {
@@ -193,7 +193,7 @@ fn cause_of_home(topic: &TopicRow, policies: &Policies, copies: &ReplicationConf
     if is_decided || !is_replicated {
         return None;
     }
-    if policies.deduplication(name).is_some() {
+    if policies.dedupe(name).is_some() {
         return Some("dedupe".to_owned());
     }
     let mut lasting = topic.channels.iter().map(|it| &it.channel).filter(|it| !it.ends_with("#ephemeral"));

@@ -149,7 +149,7 @@ impl Auth {
     /// # Errors
     /// A file cannot be read, or contains a mistake.
     #[bruit_env::compiled_once]
-    pub async fn open_with(
+    pub async fn open(
         config: &AuthConfig,
         options: &AuthOptions,
         authorities: Option<&Path>,

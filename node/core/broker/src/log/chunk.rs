@@ -1,11 +1,6 @@
 //! Journal records in the form in which they travel between nodes. Pure.
 
-use bruit_env::AlignedBuf;
-use bruit_journal::{
-    NewRecord,
-    record::{Found, Record, Walk, frames_offset},
-};
-use bruit_wire::nsq;
+use bruit_journal::record::{Found, Record, Walk, frames_offset};
 use bytes::{Bytes, BytesMut};
 
 /// A chunk takes no further record once it holds this many bytes.
@@ -42,31 +37,6 @@ impl Chunk {
             }
         }
         (!records.is_empty()).then(|| Self { stamp: self.stamp, records: records.freeze() })
-    }
-
-    /// The same records without the headers of their messages, for a node that knows none. For chunks that this node has
-    /// written.
-    #[must_use]
-    pub fn without_headers(self) -> Self {
-        let walk = || Walk::checked(&self.records, self.stamp);
-        if !walk().any(|found| matches!(found, Found::Record { record, .. } if record.has_headers())) {
-            return self;
-        }
-        let mut records = AlignedBuf::with_capacity(self.records.len());
-        for found in walk() {
-            match found {
-                Found::Record { record: Record::Messages { topic, span, due, frames }, .. } => {
-                    let frames = &nsq::without_headers(frames);
-                    NewRecord::Messages { topic, span, due, frames }.encode(self.stamp, &mut records);
-                }
-                Found::Record { offset, len, .. }
-                | Found::Damage { offset, len }
-                | Found::Unsynced { offset, len } => {
-                    records.extend_from_slice(&self.records[offset..offset + len]);
-                }
-            }
-        }
-        Self { stamp: self.stamp, records: records.freeze() }
     }
 }
 
@@ -140,7 +110,8 @@ impl RecordBuffer {
 #[cfg(test)]
 mod tests {
     use bruit_env::AlignedBuf;
-    use bruit_journal::{NewRecord, Span};
+    use bruit_journal::NewRecord;
+    use bruit_journal::Span;
     use proptest::prelude::*;
 
     use super::*;

@@ -23,7 +23,7 @@ impl Broker {
     /// never had a channel begins with those that `beginnings` names.
     ///
     /// `prepare` gets each topic before any consumer can. The copy is deleted if that returns false.
-    pub fn take_over_prepared(
+    pub fn take_over(
         &self,
         owner: u64,
         is_gone: impl Fn(&str, Option<&str>) -> bool,

@@ -61,7 +61,7 @@ impl Broker {
         let mut topics = BTreeMap::new();
         let mut segments = BTreeMap::<u64, BTreeMap<String, Vec<Run>>>::new();
         for topic in self.topics() {
-            let Some(policy) = self.policies().deduplication(topic.name().as_str()) else { continue };
+            let Some(policy) = self.policies().dedupe(topic.name().as_str()) else { continue };
             let name = topic.key().to_string();
             for run in topic.recent_runs(policy.within).await {
                 segments.entry(run.segment).or_default().entry(name.clone()).or_default().push(run);

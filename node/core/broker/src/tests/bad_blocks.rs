@@ -170,7 +170,7 @@ async fn the_only_copy_of_an_absent_owners_message_comes_once_it_can_be_read() {
         replicate(&owner, &topic, &replica, (number, number + 1)).await;
     }
     let (path, offset) = spoil(&disk);
-    replica.broker.take_over_prepared(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
     let consumer = replica.consumer(&replica.broker.served_for(OWNER).next().unwrap(), "c");
     expect(&consumer, &[0, 1, 3, 4]).await;
     churn(&replica).await;

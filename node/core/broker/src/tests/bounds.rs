@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Consumer, Fixture, dead::follow};
-use crate::{Cause, Limits, PolicyTrust, Refused, Selector, Topic};
+use crate::{Cause, Charge, Limits, PolicyTrust, Refused, Selector, Topic};
 
 const HOUR: u64 = 3_600_000;
 
@@ -15,7 +15,7 @@ async fn publish_old(node: &Fixture, topic: &Arc<Topic>, age: u64, bodies: &[&st
 /// Publish messages whose stamps are so many ms from now.
 async fn publish_at(node: &Fixture, topic: &Arc<Topic>, from_now: i64, bodies: &[&str]) {
     let stamp = node.broker.clock().timestamp() + from_now * 1_000_000;
-    let mut stager = topic.stager(stamp).unwrap();
+    let mut stager = topic.stager(stamp, Charge::Publish).unwrap();
     stager.push(0, bodies.iter().map(|body| body.as_bytes()));
     node.broker.settled(stager.finish(None)).await.unwrap();
 }
@@ -72,7 +72,7 @@ async fn the_age_of_deferred_and_replayed_messages_begins_when_they_come() {
     publish_old(&node, &topic, 2 * HOUR, &["replayed"]).await;
     assert_eq!(consumer.consume(1).await, ["replayed"]);
     let clock = node.broker.clock();
-    let mut stager = topic.stager(clock.timestamp() - 2 * HOUR as i64 * 1_000_000).unwrap();
+    let mut stager = topic.stager(clock.timestamp() - 2 * HOUR as i64 * 1_000_000, Charge::Publish).unwrap();
     stager.push(clock.wall() - 1, std::iter::once(&b"deferred"[..]));
     node.broker.settled(stager.finish(None)).await.unwrap();
     follow(&node, &[("t/c", "expire", "1h")]);
@@ -185,8 +185,7 @@ async fn a_full_channel_drops_its_oldest_or_refuses_publishes_until_there_is_roo
     let ten = ["x"; 10];
     node.publish(&topic, &ten[..9]).await;
     node.publish(&topic, &ten).await;
-    let full = Refused::Full("c".into());
-    assert_eq!(full.to_string(), "channel c is full");
+    let full = Refused::Full("channel c is full".into());
     assert_eq!(node.try_publish(&topic, &["no"], None).await, Err(full.clone()));
     assert!(consumer.channel.stats().full);
     node.publish(&node.topic("other"), &["another topic is not concerned"]).await;

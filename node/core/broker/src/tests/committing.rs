@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::Fixture;
-use crate::{Limits, Refused, Signal, Ticket};
+use crate::{Charge, Limits, Refused, Signal, Ticket};
 
 /// How long a write takes.
 const WRITE: Duration = Duration::from_millis(5);
@@ -137,7 +137,7 @@ impl Rig {
     /// Publish a message, as a connection does. The topic is created if needed.
     fn publish(&self, topic: &str) -> Published {
         let topic = self.fixture.topic(topic);
-        let mut stager = topic.stager(0).unwrap();
+        let mut stager = topic.stager(0, Charge::Publish).unwrap();
         stager.push(0, std::iter::once(b"x".as_slice()));
         let signal = Arc::new(Signal::default());
         Published { ticket: stager.finish(Some(&signal)), signal }

@@ -196,7 +196,7 @@ async fn a_replica_that_serves_a_damaged_copy_asks_another_replica_for_it() {
         replicate(&owner, &topic, replica, ALL).await;
     }
     rot(&serving).await;
-    serving.broker.take_over_prepared(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    serving.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
     let served = serving.broker.served_for(OWNER).next().unwrap();
     CatchUp::new(Arc::clone(&served), served.backlog()).read(1).await.unwrap();
     let (key, theirs) = greeting(&intact, &topic);

@@ -25,7 +25,7 @@ pub(super) async fn take_over(owner: &Fixture, topic: &Arc<Topic>, replica: &Fix
         let incoming = ReplicaRecords { owner: OWNER, chunk, left_out: Arc::default() };
         replica.broker.settled(replica.broker.keep(incoming, &Arc::<Signal>::default())).await.unwrap();
     }
-    assert_eq!(replica.broker.take_over_prepared(OWNER, |_, _| false, |_| Vec::new(), |_| true), 1);
+    assert_eq!(replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true), 1);
     replica.broker.served_for(OWNER).next().unwrap()
 }
 
@@ -132,7 +132,7 @@ async fn messages_that_were_sent_again_are_read_only_from_their_new_record() {
     NewRecord::Messages { topic, span, due: 1, frames }.encode(1, &mut records);
     store(&replica, Chunk { stamp: 1, records: records.freeze() }).await;
 
-    replica.broker.take_over_prepared(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
     let consumer = replica.consumer(&replica.broker.served_for(OWNER).next().unwrap(), "c");
     let mut held = consumer.hold(5).await;
     held.sort();
@@ -187,7 +187,7 @@ async fn a_server_does_not_fetch_history_again_that_has_expired_there() {
     replicate(&owner, &topic, &other, (0, u64::MAX)).await;
     replicate(&owner, &topic, &server, (2, u64::MAX)).await;
     let (key, theirs) = greeting(&other, &topic);
-    server.broker.take_over_prepared(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    server.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
     assert!(server.broker.missing_from_replica(&key, &theirs).await.contains(1), "it has never had this one");
 
     follow(&server, &[("t", "keep", "1MiB")]);
@@ -228,7 +228,7 @@ async fn a_replica_that_lacks_messages_does_not_tell_the_next_one_that_they_are_
     owner.publish(&topic, &["finished", "lacking", "served", "waiting", "lacking too"]).await;
     consumer.consume(1).await;
     replicate(&owner, &topic, &first, (3, 5)).await;
-    first.broker.take_over_prepared(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    first.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
     let served = first.broker.served_for(OWNER).next().unwrap();
     assert_eq!(first.consumer(&served, "c").consume(1).await, ["served"]);
     replicate(&first, &served, &second, (0, u64::MAX)).await;
@@ -365,7 +365,7 @@ async fn finished_messages_that_are_fetched_back_do_not_reach_a_channel_that_the
     }
     follow(&replica, &[("t", "keep", "7d")]);
     replicate(&owner, &topic, &replica, (1, 3)).await;
-    replica.broker.take_over_prepared(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
     let served = replica.broker.served_for(OWNER).next().unwrap();
     served.replay(&served.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
     replica.broker.settled(replica.broker.barrier()).await.unwrap();
@@ -401,7 +401,7 @@ async fn a_channel_that_was_deleted_after_its_owner_died_is_not_served() {
     let _consumers = ["stays", "goes"].map(|name| owner.consumer(&topic, name));
     owner.publish(&topic, &["1"]).await;
     replicate(&owner, &topic, &replica, (1, 2)).await;
-    replica.broker.take_over_prepared(OWNER, |_, channel| channel == Some("goes"), |_| Vec::new(), |_| true);
+    replica.broker.take_over(OWNER, |_, channel| channel == Some("goes"), |_| Vec::new(), |_| true);
     let served = replica.broker.served_for(OWNER).next().unwrap();
     assert_eq!(["stays", "goes"].map(|name| served.channel(name).is_some()), [true, false]);
 }

@@ -166,7 +166,7 @@ async fn a_replay_at_a_replica_that_has_missed_a_deletion_does_not_bring_its_mes
     consumer.consume(1).await;
     follow(&replica, &[("t", "keep", "7d")]);
     replicate(&owner, &topic, &replica, (1, 2)).await;
-    replica.broker.take_over_prepared(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
     let served = replica.broker.served_for(OWNER).next().unwrap();
     served.replay(&served.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
     replica.broker.settled(replica.broker.barrier()).await.unwrap();
@@ -231,12 +231,7 @@ async fn a_late_deletion_leaves_the_later_dead_letters_in_copies_that_nobody_ser
         let deletion = Missed { channel: Some("c.dead".parse().unwrap()), until_ms, is_deletion: true };
         replica.broker.remove_from_replica(&greeting(&replica, &topic).0, &[deletion], &[]).await;
         replica.broker.settled(replica.broker.barrier()).await.unwrap();
-        replica.broker.take_over_prepared(
-            OWNER,
-            |_, channel| channel == Some("c.dead"),
-            |_| Vec::new(),
-            |_| true,
-        );
+        replica.broker.take_over(OWNER, |_, channel| channel == Some("c.dead"), |_| Vec::new(), |_| true);
         let dead = replica.broker.served_for(OWNER).next().and_then(|served| served.channel("c.dead"));
         assert_eq!(dead.map(|dead| dead.stats().depth), left);
     }

@@ -60,7 +60,7 @@ async fn fail_two(node: &Fixture, topic: &Arc<Topic>, delay: u64) {
 async fn serve(node: &Fixture) -> Option<Arc<Topic>> {
     commit(node).await;
     node.broker.step_down(OWNER);
-    node.broker.take_over_prepared(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    node.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
     node.broker.served_for(OWNER).next()
 }
 

@@ -89,10 +89,10 @@ async fn a_search_reads_neither_scheduled_messages_nor_retries_one_by_one() {
     let (scheduled, retried) = (node.topic("s"), node.topic("t"));
     disk.take_traffic();
 
-    assert_eq!(scheduled.cancel_numbers(&containing("x"), true).await.unwrap().0.messages, COUNT);
+    assert_eq!(scheduled.cancel(&containing("x"), true).await.unwrap().0.messages, COUNT);
     let cancel = disk.take_traffic().read;
     let sweep = scheduled
-        .search_back_or(&containing("x"), |_, _| false, (u64::MAX, usize::MAX), |_, _| true)
+        .search_back(&containing("x"), |_, _| false, (u64::MAX, usize::MAX), |_, _| true)
         .await
         .unwrap();
     assert_eq!(sweep.messages, COUNT);

@@ -85,7 +85,7 @@ async fn the_history_of_another_node_gives_way_unless_this_one_serves_it() {
             store(&replica, chunk).await;
         }
         if is_served {
-            assert_eq!(replica.broker.take_over_prepared(OWNER, |_, _| false, |_| Vec::new(), |_| true), 1);
+            assert_eq!(replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true), 1);
         }
 
         let own = [replica.topic("own")];

@@ -50,11 +50,6 @@ impl Topic {
         self.make_history_of(&RangeSet::from_iter([(0, u64::MAX)]));
     }
 
-    /// The same for those with numbers below `end`.
-    pub fn make_history_below(&self, end: u64) {
-        self.make_history_of(&RangeSet::from_iter([(0, end)]));
-    }
-
     /// The same for some `numbers`. The messages before and between them go on waiting.
     pub fn make_history_of(&self, numbers: &RangeSet) {
         let mut core = self.core.lock();

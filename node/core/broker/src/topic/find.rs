@@ -34,7 +34,7 @@ impl Topic {
     ///
     /// # Errors
     /// The disk cannot be read.
-    pub async fn search_back_or(
+    pub async fn search_back(
         &self,
         wanted: &Selector,
         is_also_meant: impl Fn(u64, &MessageView<'_>) -> bool,

@@ -116,7 +116,7 @@ impl Topic {
     ///
     /// # Errors
     /// The disk cannot be read.
-    pub async fn cancel_numbers(&self, wanted: &Selector, dry: bool) -> io::Result<(Picked, RangeSet)> {
+    pub async fn cancel(&self, wanted: &Selector, dry: bool) -> io::Result<(Picked, RangeSet)> {
         let (ranges, next_ms) = self.select(wanted).await?;
         let (scheduled, unreached) = self.scheduled_among(&ranges);
 
@@ -140,7 +140,7 @@ impl Topic {
     ///
     /// # Errors
     /// The disk cannot be read.
-    pub async fn promote_only(
+    pub async fn promote(
         &self,
         delays: Delays,
         channel: Option<&Arc<Channel>>,

@@ -8,11 +8,7 @@ use crate::log::{dedupe::DedupeWindow, stage::Stage};
 
 impl Topic {
     pub(super) fn follow_dedupe(&self, stage: &mut Stage, policies: &Policies) {
-        stage.follow(
-            policies.deduplication(self.name().as_str()),
-            &self.shared.secret,
-            &self.shared.key_room,
-        );
+        stage.follow(policies.dedupe(self.name().as_str()), &self.shared.secret, &self.shared.key_room);
     }
 
     pub(crate) fn with_dedupe(&self, change: impl FnOnce(&mut DedupeWindow)) {

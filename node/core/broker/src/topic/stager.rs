@@ -238,7 +238,7 @@ impl Topic {
     ///
     /// # Errors
     /// It does not, for this reason.
-    pub fn check_open_for(&self, admit: Admit) -> Result<(), Refused> {
+    pub fn check_open(&self, admit: Admit) -> Result<(), Refused> {
         if self.is_reserved() || self.is_claimed.load(Ordering::Relaxed) {
             return Err(Refused::Reserved);
         }
@@ -256,43 +256,19 @@ impl Topic {
         Ok(())
     }
 
-    /// [`check_open_for`](Self::check_open_for) a client.
-    pub fn check_open(&self) -> Result<(), Refused> {
-        self.check_open_for(Admit::Client)
-    }
-
-    /// Publish one message. A repeat has no id.
-    pub fn publish_one(
-        self: &Arc<Self>,
-        content: Content<'_>,
-        delay: Duration,
-    ) -> Result<(Ticket, Option<bruit_wire::MessageId>), Refused> {
-        let due = self.due(millis(delay))?;
-        let mut stager = self.stager(self.shared().clock.timestamp())?;
-        let Numbered { sequence, is_repeat } = stager.push_numbered(due, content);
-        let id = (!is_repeat).then(|| bruit_wire::MessageId::new(self.shared().node, sequence));
-        Ok((stager.finish(None), id))
-    }
-
     /// Begin to stage messages with `timestamp`, in ns since the epoch.
+    ///
+    /// Quotas treat them as `charge`.
     ///
     /// # Errors
     /// Publishes are currently refused, or the topic is being deleted.
-    pub fn stager(self: &Arc<Self>, timestamp: i64) -> Result<Stager<'_>, Refused> {
-        self.stager_charged(timestamp, Charge::Publish)
-    }
-
-    /// The same, with quotas treating the messages as `charge`.
-    ///
-    /// # Errors
-    /// As [`stager`](Self::stager).
-    pub fn stager_charged(self: &Arc<Self>, timestamp: i64, charge: Charge) -> Result<Stager<'_>, Refused> {
+    pub fn stager(self: &Arc<Self>, timestamp: i64, charge: Charge) -> Result<Stager<'_>, Refused> {
         self.check_quotas(charge)?;
         self.stager_for(timestamp, Admit::Client)
     }
 
     fn stager_for(self: &Arc<Self>, timestamp: i64, admit: Admit) -> Result<Stager<'_>, Refused> {
-        self.check_open_for(admit)?;
+        self.check_open(admit)?;
         let stage = self.stage.lock();
         if stage.closed {
             return Err(Refused::Exiting);
@@ -311,7 +287,7 @@ impl Topic {
         delay: Option<Duration>,
     ) -> Result<Ticket, Refused> {
         let due = self.due(delay.map_or(0, millis))?;
-        let mut stager = self.stager(self.shared().clock.timestamp())?;
+        let mut stager = self.stager(self.shared().clock.timestamp(), Charge::Publish)?;
         stager.push(due, bodies);
         Ok(stager.finish(None))
     }

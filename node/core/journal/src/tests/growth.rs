@@ -306,7 +306,7 @@ prop_compose! {
         let stamp = stamp_of_first(&golden()[&segment_name(number)]).unwrap();
         let name = "orders".to_owned();
         let topic = TopicState { name, next, mark, paused, control, message_count, message_bytes, channels };
-        let segments = vec![SealedSegment { number, stamp, end, index, has_headers: false }];
+        let segments = vec![SealedSegment { number, stamp, end, index }];
         Checkpoint { replay_from, control, sequence_floor, segments, topics: vec![topic], ..Checkpoint::default() }
     }
 }

@@ -7,12 +7,11 @@ use std::{
 };
 
 use bruit_broker::{
-    Broker, Gates, HomeRule, Implied, Policies, Policy, PolicyKind, glob_for, is_route, is_stricter,
-    named_topic, plain_key,
+    Broker, Gates, HomeRule, Implied, Policies, Policy, glob_for, is_stricter, named_topic, plain_key,
 };
 use bruit_config::Config;
 use bruit_env::exit::Exiting;
-use bruit_gossip::{Capability, Mesh, Now, PolicyEdit, Step, View};
+use bruit_gossip::{Mesh, Now, PolicyEdit, Step, View};
 use bruit_wire::{ChannelName, TopicName};
 use tokio::time::timeout;
 
@@ -101,15 +100,6 @@ fn reordered<'a>(view: &'a View, followed: &'a View, policies: &Policies) -> BTr
     let mut topics = BTreeSet::from_iter(view.topics_differing(followed).map(TopicName::as_str));
     topics.retain(|it| policies.orders_any(it, &view.lasting_channels(it)) != policies.is_ordered(it));
     topics
-}
-
-/// What every node has to be able to do for a policy to hold.
-pub fn capability_for(key: &str, value: &str) -> Option<Capability> {
-    match key {
-        _ if plain_key(key) != key => Some(Capability::Defaults),
-        _ if is_route(key) => Some(Capability::Routes),
-        _ => PolicyKind::of(key)?.required(value),
-    }
 }
 
 /// Warn of patterns in the settings that match nothing, and that would if they were no regular expressions.

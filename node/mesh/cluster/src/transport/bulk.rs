@@ -33,7 +33,6 @@ pub struct BulkStream {
 /// The sending half of a stream.
 pub struct SendHalf {
     over: Over<mux::Outgoing, SendStream>,
-    version: u8,
     has_moved: bool,
 }
 
@@ -67,10 +66,9 @@ impl OverQuic {
 }
 
 impl BulkStream {
-    /// A stream of a trunk, which speaks the `version` of the QUIC connection over which it was granted.
-    pub(crate) fn of_trunk((send, recv): mux::Stream, version: u8) -> Self {
+    pub(crate) fn of_trunk((send, recv): mux::Stream) -> Self {
         Self {
-            send: SendHalf { over: Over::Trunk(send), version, has_moved: false },
+            send: SendHalf { over: Over::Trunk(send), has_moved: false },
             recv: RecvHalf(Over::Trunk(recv)),
             quic: None,
         }
@@ -82,14 +80,14 @@ impl BulkStream {
         when_busy: Option<WhenBusy>,
     ) -> Self {
         let PeerStream { connection, send, recv, user, .. } = stream;
-        let (quic, version) = (Some(connection.quic.clone()), connection.version);
+        let quic = Some(connection.quic.clone());
         let shared = Arc::new(OverQuic {
             _counted: [user, connection.bulk_streams.clone()],
             connection,
             continuation,
             when_busy,
         });
-        let send = SendHalf { over: Over::Quic(send, Arc::clone(&shared)), version, has_moved: false };
+        let send = SendHalf { over: Over::Quic(send, Arc::clone(&shared)), has_moved: false };
         Self { send, recv: RecvHalf(Over::Quic(recv, shared)), quic }
     }
 }
@@ -103,11 +101,6 @@ impl From<PeerStream> for BulkStream {
 }
 
 impl SendHalf {
-    /// The [version](bruit_wire::peer::VERSIONS) of the peer protocol that both ends understand.
-    pub const fn version(&self) -> u8 {
-        self.version
-    }
-
     /// Whether it has moved to a trunk, which stays for as long as the stream does.
     pub const fn has_moved(&self) -> bool {
         self.has_moved

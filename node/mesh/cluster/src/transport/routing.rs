@@ -46,8 +46,8 @@ pub(crate) async fn open(
         (is_for_publishers && distances.to(peer.id).is_zero())
             || connection.bulk_streams.count() >= OVER_QUIC_MAX
     };
-    if takes_trunk && let Some((stream, version)) = trunk::open(trunks, peer, purpose).await? {
-        return Ok(BulkStream::of_trunk(stream, version));
+    if takes_trunk && let Some(stream) = trunk::open(trunks, peer, purpose).await? {
+        return Ok(BulkStream::of_trunk(stream));
     }
 
     let stream = pool.open(peer, purpose).await?;
@@ -86,7 +86,7 @@ impl Mover {
     }
 
     async fn try_once(&self, trunks: &Arc<Trunks>) -> Option<()> {
-        let (stream, _) = trunk::open(trunks, &self.peer, Purpose::Trunk).await.ok()??;
+        let stream = trunk::open(trunks, &self.peer, Purpose::Trunk).await.ok()??;
         self.continuation.upgrade()?.offer(stream).await.ok()?;
         tracing::debug!("a busy stream to {} moves to a trunk", trunks.hosts.label(self.peer.id));
         Some(())

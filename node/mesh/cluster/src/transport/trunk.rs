@@ -71,7 +71,7 @@ type SharedRoute = Arc<tokio::sync::Mutex<Option<Route>>>;
 
 /// Which way new streams to a peer take.
 enum Route {
-    Trunk { mux: Arc<Mux>, version: u8, serves_publishers: bool },
+    Trunk { mux: Arc<Mux>, serves_publishers: bool },
     Quic { until: Instant },
 }
 
@@ -156,8 +156,7 @@ pub(super) const fn is_for_publishers(purpose: Purpose) -> bool {
     matches!(purpose, Purpose::Copy | Purpose::Home)
 }
 
-/// Open a stream on the trunk to a peer, and dial first if need be. Return it with the version of the peer protocol. `None` means
-/// that the stream should use QUIC.
+/// Open a stream on the trunk to a peer, and dial first if need be. `None` means that the stream should use QUIC.
 ///
 /// # Errors
 /// The peer cannot be reached over QUIC either.
@@ -165,7 +164,7 @@ pub(super) async fn open(
     trunks: &Arc<Trunks>,
     peer: &Peer,
     purpose: Purpose,
-) -> io::Result<Option<(mux::Stream, u8)>> {
+) -> io::Result<Option<mux::Stream>> {
     let pacing = &trunks.pool()?.pacing;
     let mut route = pacing.within(2 * STEP, trunks.route(peer).lock_owned()).await?;
     if !route.as_ref().is_some_and(Route::is_current) {
@@ -174,9 +173,9 @@ pub(super) async fn open(
         turn.succeed();
         *route = Some(trunk.unwrap_or(Route::Quic { until: Instant::now() + RETRY }));
     }
-    let Some(Route::Trunk { mux, version, serves_publishers }) = &mut *route else { return Ok(None) };
+    let Some(Route::Trunk { mux, serves_publishers }) = &mut *route else { return Ok(None) };
     *serves_publishers |= is_for_publishers(purpose);
-    Ok(mux.open(purpose).map(|stream| (stream, *version)))
+    Ok(mux.open(purpose))
 }
 
 async fn dial(trunks: &Arc<Trunks>, peer: &Peer, has_failed_before: bool) -> io::Result<Option<Route>> {
@@ -199,7 +198,7 @@ async fn dial(trunks: &Arc<Trunks>, peer: &Peer, has_failed_before: bool) -> io:
         Err(error) => Err(error),
     };
     match trunk {
-        Ok(mux) => Ok(Some(Route::Trunk { mux, version: over.version, serves_publishers: false })),
+        Ok(mux) => Ok(Some(Route::Trunk { mux, serves_publishers: false })),
         Err(error) => {
             // If the whole network has just failed, that is no reason to avoid TCP later.
             pool.ping(&over.quic).await?;
@@ -308,7 +307,7 @@ fn start(
                     .spawn
                     .spawn(Box::pin(async move { drop(handlers.movable.accept(peer, stream).await) }));
             }
-            _ => trunks.handlers.dispatch(peer, purpose, BulkStream::of_trunk(stream, over.version)),
+            _ => trunks.handlers.dispatch(peer, purpose, BulkStream::of_trunk(stream)),
         };
         let extra_time = || trunks.pool().map_or(Duration::ZERO, |pool| pool.pacing.extra_time());
         let timing = (|period| trunks.env.tick(period), extra_time);

@@ -16,7 +16,7 @@ use super::{Figures, GO_MEMORY, NodeFigures, durability_name, unix_seconds};
 use crate::json_parts::{filled, item};
 
 /// The parts of the answer, with the names of Go's memory figures if `memory` is set.
-pub fn render_with(
+pub fn render(
     figures: Figures<impl IntoIterator<Item = TopicRow>>,
     memory: bool,
     unclaimed_count: impl Fn(&str) -> u64,
@@ -271,7 +271,7 @@ mod tests {
     use crate::figures::example;
 
     fn written(figures: &example::Example, memory: bool) -> String {
-        example::joined(render_with(figures.clone(), memory, |_| 0))
+        example::joined(render(figures.clone(), memory, |_| 0))
     }
 
     fn shown(figures: &example::Example) -> Value {

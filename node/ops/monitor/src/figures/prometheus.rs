@@ -65,7 +65,7 @@ pub fn render_for(team: &Team, sources: &NodeParts, topic: Option<String>) -> St
     entries.retain(|entry| team.owns(&entry.topic, &entry.channel));
     pushes(&mut out, &entries);
     let mut here = sources.watch.here();
-    here.diagnose_for_team(team, &sources.config.alarms, &sources.broker.policies());
+    here.diagnose_for(team, &sources.config.alarms, &sources.broker.policies());
     conditions(&mut out, &here.conditions);
     buffers(&mut out, &sources.watch.buffers(Some(&team.owner())));
     let mut own = sources.broker.quotas();

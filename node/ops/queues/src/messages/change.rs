@@ -258,19 +258,17 @@ async fn change_part(
     let selector = &Selector { filter, ..selector(node, topic, &change.target.selection) };
     let source = change.out_of.as_ref().map(|name| topic.channel(name.as_str()));
     let picked = match (source, channel) {
-        _ if verb == Verb::Promote => topic.promote_only(delays, channel.as_ref(), selector, dry).await,
+        _ if verb == Verb::Promote => topic.promote(delays, channel.as_ref(), selector, dry).await,
         // This node does not have the source channel.
         (Some(None), _) => Ok(Picked::default()),
         // A dry run for a channel that does not exist yet.
         (Some(Some(source)), None) => topic.skip(&source, selector, true).await,
-        (None, None) if verb == Verb::Cancel => {
-            topic.cancel_numbers(selector, dry).await.map(|(picked, numbers)| {
-                if !dry {
-                    node.mesh.note_cancelled(topic, &numbers);
-                }
-                picked
-            })
-        }
+        (None, None) if verb == Verb::Cancel => topic.cancel(selector, dry).await.map(|(picked, numbers)| {
+            if !dry {
+                node.mesh.note_cancelled(topic, &numbers);
+            }
+            picked
+        }),
         (None, None) => topic.count(selector).await,
         (Some(Some(source)), Some(channel)) => {
             node.broker.redrive(topic, (&source, channel), selector, rate, dry).await

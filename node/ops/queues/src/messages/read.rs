@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use self::{offer::Search, position::Position};
 pub use self::{
     offer::{Offer, Read},
-    round::{POSITION_IN_URL_MAX, Reading},
+    round::Reading,
 };
 use super::{reach::Reach, time};
 use crate::{error::Error, queues::Queues};

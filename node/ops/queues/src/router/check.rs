@@ -111,7 +111,7 @@ impl PublishCheck<'_> {
     pub fn room(&self, admit: Admit, charge: Charge, delay: u64) -> Result<(), Refused> {
         let Some(topic) = self.broker.topic(self.topic.as_str()) else { return Ok(()) };
         topic.check_quotas(charge)?;
-        topic.check_open_for(admit)?;
+        topic.check_open(admit)?;
         topic.due(delay).map(drop)
     }
 }

@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Admit, Policies, Policy, Refused, Topic};
+use bruit_broker::{Admit, Policies, Policy, RangeSet, Refused, Topic};
 use bruit_cluster::LateRoutes;
 use bruit_env::LogThrottle;
 use bruit_wire::{
@@ -273,7 +273,7 @@ impl PublishRouter {
                 // A new node has stored them only because it did not know of `store=off` either.
                 let is_front = topic.published_between(topic.waiting_from(), stored[0].0) == 0;
                 if let Some((last, _)) = stored[..routed].last().filter(|_| is_front && !self.stores(topic)) {
-                    topic.make_history_below(last + 1);
+                    topic.make_history_of(&RangeSet::from_iter([(0, last + 1)]));
                     self.late.note_kept(topic.name());
                 }
                 numbers.start = stored[stored.len() - 1].0 + 1;

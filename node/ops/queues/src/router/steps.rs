@@ -56,7 +56,7 @@ impl PublishRouter {
 
         let was_unsure = self.broker.is_unsure();
         let router = Arc::clone(self);
-        let (respond, response) = Forwarded::typed_channel();
+        let (respond, response) = Forwarded::channel();
         self.env.spawn.spawn(Box::pin(async move {
             let outcome = router.take_steps(&plan.parts, &owned.messages(), Admit::Checked, in_line).await;
             if outcome.is_ok() && (was_unsure || router.broker.is_unsure()) {

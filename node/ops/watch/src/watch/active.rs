@@ -178,7 +178,7 @@ impl Watch {
         for row in rows.filter(|row| row.unfinished() > 0 || row.in_per_s > 0.0) {
             sum.get_or_insert_with(TopicRow::default).add(row);
         }
-        sum.iter_mut().for_each(|sum| sum.diagnose_under(&self.config.alarms, &self.broker.policies()));
+        sum.iter_mut().for_each(|sum| sum.diagnose(&self.config.alarms, &self.broker.policies()));
         sum
     }
 

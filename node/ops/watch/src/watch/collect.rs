@@ -32,7 +32,7 @@ const SLOWEST: usize = 3;
 impl Watch {
     /// This node's part of a screen. With the sums, topics and clients of a `team`, it still has to be [restricted](NodeReport::restrict).
     #[bruit_env::compiled_once]
-    pub async fn report_for(&self, wanted: &ReportQuery, team: Option<&Team>) -> NodeReport {
+    pub async fn report(&self, wanted: &ReportQuery, team: Option<&Team>) -> NodeReport {
         let mut report = NodeReport { host: self.host(), lost: self.stranded(), ..NodeReport::default() };
         report.is_for_team = team.is_some();
         if wanted.fresh {

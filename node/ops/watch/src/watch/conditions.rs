@@ -112,14 +112,9 @@ impl Snapshot {
         }
     }
 
-    /// Check every condition.
-    pub fn diagnose(&mut self, alarms: &Alarms) {
-        self.diagnose_under(alarms, &Policies::default());
-    }
-
     /// Check every condition. Some `policies` make a backlog harmless.
-    pub fn diagnose_under(&mut self, alarms: &Alarms, policies: &Policies) {
-        self.topics.iter_mut().for_each(|topic| topic.diagnose_under(alarms, policies));
+    pub fn diagnose(&mut self, alarms: &Alarms, policies: &Policies) {
+        self.topics.iter_mut().for_each(|topic| topic.diagnose(alarms, policies));
         self.name_full_line();
         self.unsettled = queues::unsettled(self, alarms);
         self.unanswered = nodes::unanswered(self);

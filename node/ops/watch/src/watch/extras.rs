@@ -148,7 +148,6 @@ impl Tiles {
         let mut sum = Self { since_ms: extras.since_ms, ..Self::default() };
         for node in nodes.iter().filter(|node| node.takes_messages) {
             let report = node.id.parse().ok().and_then(|id| reports.get_mut(&id));
-            let has_responded = report.is_some();
             let counted_from_ms = match report.and_then(|report| report.tiles.take()) {
                 Some(part) => {
                     part.queues
@@ -157,10 +156,7 @@ impl Tiles {
                     part.counted_from_ms
                 }
                 None if node.is_absent() => node.since_ms,
-                None => {
-                    sum.lacks_nodes |= has_responded;
-                    now_ms
-                }
+                None => now_ms,
             };
             sum.counted_from_ms = sum.counted_from_ms.max(counted_from_ms);
         }

@@ -121,7 +121,7 @@ impl Watch {
             letters: active.dead_letters.clone(),
             ..Snapshot::default()
         };
-        here.diagnose_under(&self.config.alarms, &self.broker.policies());
+        here.diagnose(&self.config.alarms, &self.broker.policies());
         here
     }
 }

@@ -15,7 +15,7 @@ impl TopicRow {
     /// Set `trouble` for the topic and its channels, and say why their messages wait.
     ///
     /// A topic with the policy `unclaimed` is expected to do without channels, unless that spares its dead letters.
-    pub fn diagnose_under(&mut self, alarms: &Alarms, policies: &Policies) {
+    pub fn diagnose(&mut self, alarms: &Alarms, policies: &Policies) {
         let has_no_reader = !self.paused && self.channel_count == 0 && self.channels.is_empty();
         let is_unread = has_no_reader && self.depth > 0 && self.oldest_ms > Some(millis(alarms.unread));
         let keeps_letters = || {
@@ -133,7 +133,7 @@ mod tests {
         let judged = |channel_count, age: u64| {
             let mut topic =
                 TopicRow { channel_count, depth: 9, oldest_ms: Some(age * MINUTE), ..TopicRow::default() };
-            topic.diagnose_under(&Alarms::default(), &Default::default());
+            topic.diagnose(&Alarms::default(), &Default::default());
             topic.trouble
         };
         assert_eq!((judged(0, 6), judged(0, 4), judged(1, 6)), (Some(Trouble::Unread), None, None));

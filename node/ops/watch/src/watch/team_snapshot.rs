@@ -16,7 +16,7 @@ use super::{
 const CONDITIONS: [&str; 7] = ["nodes", "disks", "publishes", "consumers", "dead_letters", "room", "buffers"];
 
 impl NodeReport {
-    /// Leave only the team's queues, clients and events. [`Snapshot::diagnose_for_team`] removes what is about the node.
+    /// Leave only the team's queues, clients and events. [`Snapshot::diagnose_for`] removes what is about the node.
     pub fn restrict(&mut self, team: &Team) {
         self.topics = take(&mut self.topics).into_iter().filter_map(|row| team.topic(row)).collect();
         self.letters.retain(|it| team.owns(&it.topic, &it.channel));
@@ -36,7 +36,7 @@ impl NodeReport {
 impl Snapshot {
     /// Check the conditions for a team's queues, and leave out what it may not see. The reports have to be
     /// [restricted](NodeReport::restrict) before they are summed.
-    pub fn diagnose_for_team(&mut self, team: &Team, alarms: &Alarms, policies: &Policies) {
+    pub fn diagnose_for(&mut self, team: &Team, alarms: &Alarms, policies: &Policies) {
         let refusals = self.refusals_by_shared_quotas(team);
         let owner = team.owner();
         for node in self.nodes.iter_mut().chain(&mut self.stopped) {
@@ -53,7 +53,7 @@ impl Snapshot {
                 pushes.retain(|push| team.owns(&push.topic, &push.channel));
             }
         }
-        self.diagnose_under(alarms, policies);
+        self.diagnose(alarms, policies);
         self.findings.splice(..0, refusals);
 
         let [findings, pending] = [&mut self.findings, &mut self.pending]

@@ -28,8 +28,6 @@ pub struct Tiles {
     /// From when on messages were to be counted, and from when on the counts lack nothing.
     pub(super) since_ms: u64,
     pub(super) counted_from_ms: u64,
-    /// Whether a node has responded without its tiles.
-    pub(super) lacks_nodes: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

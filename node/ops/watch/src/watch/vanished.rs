@@ -215,7 +215,7 @@ impl Watch {
         replicas.extend(answers.missing.iter().map(|missing| missing.at.node));
         replicas.extend(view.members().iter().filter(|it| !it.is_live()).map(|it| it.peer.id));
         let mut reports = Vec::from_iter(answers.nodes.into_iter().map(|answer| answer.value));
-        reports.push(self.report_for(&wanted, None).await);
+        reports.push(self.report(&wanted, None).await);
         let lapses = || reports.iter().filter_map(|report| report.lapses.as_ref());
         let is_recorded = |owner: NodeId| {
             let mut incidents = lapses().flat_map(|lapses| &lapses.incidents);

@@ -44,9 +44,8 @@ pub(crate) async fn publish(call: Call) -> Answer {
 
     // Only then is the body decoded, so that no second copy of it waits outside the budget for bodies.
     let publisher = state.front.queues.publisher(&topic).await;
-    let mut entries = batch::parse(&body).map_err(|why| {
-        ApiError::invalid(why)
-            .with_refusal(Refusal { index: batch::first_invalid(&body), ..Code::Invalid.into() })
+    let mut entries = batch::parse(&body).map_err(|batch::Invalid { why, index }| {
+        ApiError::invalid(why).with_refusal(Refusal { index, ..Code::Invalid.into() })
     })?;
     let now_ms = state.broker.clock().mesh_ms().0;
     let count = entries.len();

@@ -3,7 +3,7 @@
 //! The reply says what was done where. If no other node is involved, it is empty, like nsqd's.
 
 use axum::response::Response;
-use bruit_broker::ALL_DECLARABLE;
+use bruit_broker::DECLARABLE;
 use bruit_cluster::ask::At;
 use bruit_gossip::Name;
 use bruit_http::reply::{self, Answer, TOPIC_NOT_FOUND, late_nodes};
@@ -29,7 +29,7 @@ pub(crate) async fn declare(call: Call) -> Answer {
     let query = &call.query;
     let channel = query.get("channel").map(|_| query.name("channel")).transpose()?;
     let name = Name { topic: query.name("topic")?, channel };
-    let typed = Vec::from_iter(ALL_DECLARABLE.into_iter().filter_map(|key| Some((key, query.first(key)?))));
+    let typed = Vec::from_iter(DECLARABLE.into_iter().filter_map(|key| Some((key, query.first(key)?))));
     if let Some(channel) = &name.channel {
         let pattern = format!("{}/{channel}", name.topic);
         for (key, value) in &typed {
@@ -37,7 +37,7 @@ pub(crate) async fn declare(call: Call) -> Answer {
         }
     }
     let is_forced = query.flag("force", false);
-    Ok(reply::json(&call.queues().run_declaration(&name, &typed, is_forced, &call.author()).await?))
+    Ok(reply::json(&call.queues().declare(&name, &typed, is_forced, &call.author()).await?))
 }
 
 async fn create(call: &Call, name: Name) -> Answer {

@@ -6,7 +6,7 @@ use bruit_cluster::ask::{INTERACTIVE, Who};
 use bruit_config::Sockets;
 use bruit_gossip::{About, Member};
 use bruit_http::reply::{self, Answer};
-use bruit_wire::lookup::{Entrance, NamedEntrance, NamedEntrances, Reached};
+use bruit_wire::lookup::{Entrance, Entrances, Reached};
 use http::{header::HOST, uri::Authority};
 
 use super::directory::{Asker, Directory};
@@ -25,47 +25,45 @@ pub(crate) async fn entrances(call: Call) -> Answer {
         guard.grant_of_bearer(&call.request).await.transpose()?;
     }
     let node_id = Some(state.mesh.view().me().to_string());
-    let entrance = Entrance {
+    let mut node = Entrance {
+        id: node_id.clone(),
         host: state.config.broadcast_address().to_owned(),
         tcp_port: state.ports.tcp,
         http_port: state.ports.http,
         https_port: state.https_port.get().copied().unwrap_or(0),
         zone: state.config.topology_zone.clone(),
     };
-    let mut node = NamedEntrance { id: node_id.clone(), entrance };
     if call.is_local() {
-        return Ok(reply::json(&NamedEntrances { node, node_id, ..NamedEntrances::default() }));
+        return Ok(reply::json(&Entrances { node, node_id, ..Entrances::default() }));
     }
 
     let known = Directory::now(state).await;
     let mut reached = Reached::Indirectly;
     if let Some((member, about)) = known.find(known.view().me()) {
-        reached = how_reached(&call, (member, about), &node.entrance);
+        reached = how_reached(&call, (member, about), &node);
         if reached == Reached::Indirectly {
             // This client has no address of its own for this node.
-            known.address(member, about, call.client()).clone_into(&mut node.entrance.host);
-            node.entrance.http_port = state.config.broadcast_http_port.unwrap_or(state.ports.http);
+            known.address(member, about, call.client()).clone_into(&mut node.host);
+            node.http_port = state.config.broadcast_http_port.unwrap_or(state.ports.http);
         }
     }
     let chosen = choose(&call, &known, &Asker::of(&call).await);
     // Gossip does not carry the ports for HTTPS.
     let asked =
         Vec::from_iter(chosen.iter().map(|(member, _)| member.peer.id).filter(|_| query.flag("tls", false)));
-    let answers = call.ask::<NamedEntrances>(Who::Only(&asked), INTERACTIVE, None).await.nodes;
-    let others = chosen.into_iter().map(|(member, about)| NamedEntrance {
+    let answers = call.ask::<Entrances>(Who::Only(&asked), INTERACTIVE, None).await.nodes;
+    let others = chosen.into_iter().map(|(member, about)| Entrance {
         id: Some(member.peer.id.to_string()),
-        entrance: Entrance {
-            host: known.address(member, about, call.client()).to_owned(),
-            tcp_port: about.tcp_port,
-            http_port: about.http_port,
-            https_port: answers
-                .iter()
-                .find(|it| it.at.node == member.peer.id)
-                .map_or(0, |it| it.value.node.entrance.https_port),
-            zone: about.topology_zone.clone(),
-        },
+        host: known.address(member, about, call.client()).to_owned(),
+        tcp_port: about.tcp_port,
+        http_port: about.http_port,
+        https_port: answers
+            .iter()
+            .find(|it| it.at.node == member.peer.id)
+            .map_or(0, |it| it.value.node.https_port),
+        zone: about.topology_zone.clone(),
     });
-    Ok(reply::json(&NamedEntrances { node, node_id, others: others.collect(), reached }))
+    Ok(reply::json(&Entrances { node, node_id, others: others.collect(), reached }))
 }
 
 /// Judge by the address that the client has written, and by the one that it comes from.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bruit_broker::{ALL_KEYS, DEAD_TO, Policies, Policy, QUOTA, Route, default_key, is_route, plain_key};
+use bruit_broker::{DEAD_TO, KEYS, Policies, Policy, QUOTA, Route, default_key, is_route, plain_key};
 use bruit_cluster::{
     ask::NodeName,
     policies::{self, Setting},
@@ -100,7 +100,7 @@ pub(crate) async fn list(call: Call) -> Answer {
         PolicyRow { pattern, key, value, by: "settings of this node".into(), set_ms: None, holds: None }
     });
     let mut all: Vec<PolicyRow> = shared.chain(own).collect();
-    let keys = ALL_KEYS.iter().map(|(key, says)| Key { key, says }).collect();
+    let keys = KEYS.iter().map(|(key, says)| Key { key, says }).collect();
     let Some(topic) = query.text("topic") else {
         if let Some(team) = call.team() {
             all.retain(|policy| team.manages_part_of(topics_of(&policy.pattern)));

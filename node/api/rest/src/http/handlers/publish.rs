@@ -175,7 +175,7 @@ pub(super) fn key_hint(state: &HttpState, topic: &TopicName, headers: Headers<'_
     headers.get("idempotency-key")?;
     let hint =
         "Idempotency-Key drops repeats only under a policy such as dedupe=\"5m by header:idempotency-key\"";
-    state.broker.policies().deduplication(topic.as_str()).is_none().then(|| hint.to_owned())
+    state.broker.policies().dedupe(topic.as_str()).is_none().then(|| hint.to_owned())
 }
 
 /// How long from now a message is due that has this `delay`, or this time `at`.

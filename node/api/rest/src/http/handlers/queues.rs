@@ -84,7 +84,7 @@ async fn all_queues(call: &Call, topic: Option<String>) -> Answer {
     let (config, policies) = (Arc::clone(&call.state.config), call.state.broker.policies());
     let rows = stream::unfold(sums, |mut sums| async { Some((sums.next().await?, sums)) });
     let rows = rows.filter(move |row| ready(is_shown(row))).map(move |mut row| {
-        row.diagnose_under(&config.alarms, &policies);
+        row.diagnose(&config.alarms, &policies);
         row
     });
 

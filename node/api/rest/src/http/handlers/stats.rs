@@ -20,7 +20,7 @@ pub(crate) async fn stats(Call { state, query, .. }: Call) -> Answer {
     let broker = std::sync::Arc::clone(&state.broker);
     let unclaimed = move |topic: &str| broker.topic(topic).map_or(0, |topic| topic.unclaimed_count());
     let answer = match query.first("format").as_deref() {
-        Some("json") => reply::json_bytes(in_pieces(json::render_with(figures, memory, unclaimed)).await),
+        Some("json") => reply::json_bytes(in_pieces(json::render(figures, memory, unclaimed)).await),
         _ => reply::text(in_pieces(text::render(figures, memory)).await),
     };
     Ok((holds, answer).into_response())

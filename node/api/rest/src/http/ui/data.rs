@@ -165,7 +165,7 @@ fn states(view: &View) -> States {
 
 async fn own_report(call: &Call, wanted: &ReportQuery, extras: &Extras) -> NodeReport {
     let (watch, team) = (&call.state.watch, call.watching_team());
-    let mut report = watch.report_for(wanted, team.as_ref()).await;
+    let mut report = watch.report(wanted, team.as_ref()).await;
     watch.add_extras(wanted, extras, team.as_ref(), &mut report);
     report
 }
@@ -234,8 +234,8 @@ async fn gather(call: &Call) -> Gathered {
     let mut snapshot = Snapshot::of(&wanted, query.text("node").as_deref(), now_ms, nodes, round.reports);
     (snapshot.topic_count, snapshot.found) = (topic_count, names.len() as u64);
     match &team {
-        Some(team) => snapshot.diagnose_for_team(team, &state.config.alarms, &state.broker.policies()),
-        None => snapshot.diagnose_under(&state.config.alarms, &state.broker.policies()),
+        Some(team) => snapshot.diagnose_for(team, &state.config.alarms, &state.broker.policies()),
+        None => snapshot.diagnose(&state.config.alarms, &state.broker.policies()),
     }
     if wanted.folds_broadcasts() {
         snapshot.topics.iter_mut().for_each(|topic| topic.fold_broadcasts());
@@ -257,7 +257,7 @@ pub(in crate::http) async fn hazards(
     let mut round = Round::new(call, &view, NORMAL, NORMAL);
     round.ask(&wanted, &Extras::default()).await;
     let mut snapshot = Snapshot::of(&wanted, None, now_ms, round.rows(), round.reports);
-    snapshot.diagnose(&call.state.config.alarms);
+    snapshot.diagnose(&call.state.config.alarms, &call.state.broker.policies());
     ignore_away.map_or_else(|| snapshot.hazards(), |away| snapshot.hazards_ignoring(away))
 }
 

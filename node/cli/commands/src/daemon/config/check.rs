@@ -113,7 +113,7 @@ async fn tokens(
 ) -> anyhow::Result<String> {
     let (_exit, exiting) = exit::channel();
     let auth =
-        Auth::open_with(&config.auth, &options.auth(None), config.tls.root_ca.as_deref(), env, exiting).await;
+        Auth::open(&config.auth, &options.auth(None), config.tls.root_ca.as_deref(), env, exiting).await;
     if let Err(AuthError::Mistakes { mistakes, warnings: of_file }) = auth {
         warnings.extend(of_file);
         anyhow::bail!(mistakes.join("\n"));

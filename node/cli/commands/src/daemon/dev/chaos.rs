@@ -139,7 +139,7 @@ fn depends_on_placement(plan: &Plan, fault: &Fault) -> bool {
     let is_hit = |node: usize| fault.nodes().contains(&node);
     let spared = Vec::from_iter((0..plan.nodes.len()).filter(|it| !is_hit(*it)).map(|it| &plan.nodes[it].1));
     match fault.kind {
-        Kind::Destroy | Kind::Restore => true,
+        Kind::Destroy | Kind::Replace | Kind::Restore => true,
         Kind::Kill | Kind::PowerOff | Kind::Partition => {
             !spared.is_empty() && plan.nodes.iter().any(|(_, zone)| !spared.contains(&zone))
         }
@@ -248,7 +248,7 @@ async fn exercise(
 fn start_program(words: &[OsString], ports: &[Ports], done: &Path) -> Result<Option<Program>> {
     let Some(mut command) = command::with_addresses(words, ports) else { return Ok(None) };
     command.env("CHAOS_DONE_FILE", done);
-    Ok(Some(Program::new(command)?.logging_to(done)))
+    Ok(Some(Program::new(command, Some(done))?))
 }
 
 /// The exit code of a program that failed. Ending on SIGTERM is not a failure.
@@ -279,7 +279,7 @@ fn show(report: &Report, code: Option<u8>) {
     if !report.findings.is_empty() {
         say(&format!("\n{}", report.findings.join("\n")));
     }
-    if let Some(example) = report.example() {
+    if let Some(example) = &report.example {
         say(example.trim_end());
     }
     if report.failed.contains(&"check") {

@@ -79,7 +79,7 @@ impl<'a> Check<'a> {
             .stderr(output.try_clone()?);
 
         // Dropping it kills all that it has started.
-        let running = Program::new(shell)?;
+        let running = Program::new(shell, None)?;
         let floods = async {
             while output.metadata().is_ok_and(|it| it.len() <= OUTPUT_MAX) {
                 sleep(Duration::from_millis(100)).await;

@@ -154,7 +154,7 @@ fn run_node(
     let env = Env { net, ..real::env(runtime.handle().clone(), background) };
     let ready = |ready: &Ready| drop(greet.send(ready.clone()));
     let outcome: Result<(), RunError> =
-        runtime.block_on(bruit_node::run(config, env, stopping.told(), ready));
+        runtime.block_on(bruit_node::run_with(config, Default::default(), env, stopping.told(), ready));
     Ok(outcome?)
 }
 

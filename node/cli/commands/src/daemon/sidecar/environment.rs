@@ -7,10 +7,11 @@
 
 use std::{collections::BTreeMap, ffi::OsString};
 
-use bruit_client::node_address;
+use bruit_client::nodes::node_address;
 use bruit_fetch::{HttpServer, Proxy};
+use bruit_node::PushTarget;
 
-use crate::{daemon::trust::VARIABLE as TRUST, settings::PushEntries, text::plain};
+use crate::{daemon::trust::VARIABLE as TRUST, settings::parse_pushes, text::plain};
 
 const PREFIX: &str = "BRUIT_";
 const NODE: &str = "BRUIT_NODE";
@@ -66,12 +67,12 @@ impl Environment {
     }
 
     /// The entries of `--push`, or else those of the variable, which keeps a password out of the process list.
-    pub(super) fn push(&self, flag: &[String]) -> Result<PushEntries, String> {
+    pub(super) fn push(&self, flag: &[String]) -> Result<Vec<PushTarget>, String> {
         let (name, list) = match self.0.get(PUSH).filter(|_| flag.is_empty()) {
             Some(list) => (PUSH, list.clone()),
             None => ("--push", flag.join(",")),
         };
-        PushEntries::parse(&list).map_err(|why| format!("{name}: {why}"))
+        parse_pushes(&list).map_err(|why| format!("{name}: {why}"))
     }
 
     /// A sentence for each variable that looks as if it had an effect, and has none.
@@ -150,7 +151,7 @@ mod tests {
     #[test]
     fn pushes_come_from_the_variable_unless_a_flag_has_some() {
         let variables = of(&[(PUSH, "a/c=http://u:s3cret@app/a concurrency=2,b/c=http://app/b")]);
-        let count = |flag: &[String]| variables.push(flag).unwrap().targets.len();
+        let count = |flag: &[String]| variables.push(flag).unwrap().len();
         assert_eq!((count(&[]), count(&["x/c=http://app/x".to_owned()])), (2, 1));
         assert_eq!(variables.ignored(GivenFlags::default(), false), [""; 0]);
         let given = GivenFlags { push: true, ..GivenFlags::default() };

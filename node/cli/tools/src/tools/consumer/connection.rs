@@ -87,7 +87,7 @@ pub(super) async fn run(address: &TcpAddress, topic: &TopicName, shared: &Shared
                     );
                     nsq::put_finish(client.out(), &id);
                 }
-                Reply::Message(Received { id, attempts, headers, body }) => {
+                Reply::Message(Received { id, attempts, headers, body, .. }) => {
                     in_flight += 1;
                     if in_flight > OVERRUN_FACTOR * most {
                         bail!("the node delivers more than was asked for");

@@ -15,7 +15,7 @@ use super::{
     machine::{Machine, unless_frozen},
     steps::{ChannelStep, Crash, Name, Pick, Step, TOPICS, TopicStep, dead_letters},
 };
-use crate::{Broker, Channel, Client, Output, Selector, Ticket, Topic, Want, tasks::reclaim};
+use crate::{Broker, Channel, Charge, Client, Output, Selector, Ticket, Topic, Want, tasks::reclaim};
 
 /// Acks and nacks have no answer. They are synced within so many ms.
 const SYNCED_WITHIN: u64 = 1_100;
@@ -186,7 +186,7 @@ impl Driver {
                 {
                     channel.skip(&numbers);
                 }
-                topic.cancel_numbers(&selector(numbers), false).await.unwrap();
+                topic.cancel(&selector(numbers), false).await.unwrap();
             }
             TopicStep::Promote(pick) => {
                 let numbers = pick.among(list.messages.keys().copied());
@@ -194,7 +194,7 @@ impl Driver {
                 entries
                     .filter(|(number, _)| numbers.contains(number))
                     .for_each(|(_, entry)| entry.due = entry.due.min(now));
-                topic.promote_only(crate::Delays::All, None, &selector(numbers), false).await.unwrap();
+                topic.promote(crate::Delays::All, None, &selector(numbers), false).await.unwrap();
             }
             TopicStep::Pause(paused) => {
                 list.paused = paused;
@@ -276,7 +276,7 @@ impl Driver {
         list.fan_out();
 
         let bodies = Vec::from_iter((first..first + count).map(|number| message.body(number)));
-        let mut stager = topic.stager(self.broker.clock().timestamp()).unwrap();
+        let mut stager = topic.stager(self.broker.clock().timestamp(), Charge::Publish).unwrap();
         stager.push(due, bodies.iter().map(String::as_bytes));
         let ticket = stager.finish(None);
         self.synced(ticket).await;

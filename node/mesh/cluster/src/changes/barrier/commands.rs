@@ -67,11 +67,6 @@ pub struct Removal {
 }
 
 impl Missing {
-    /// Whether the node may keep messages that a removal was meant to take.
-    pub fn may_keep_messages(&self) -> bool {
-        self.why.ends_with(KEEPS)
-    }
-
     /// Stands for the members that a node cannot name, because it has yet to reach its mesh.
     fn any_other(why: String) -> Self {
         Self { at: NodeName { node: ANY_OTHER, host: "any other node".to_owned() }, why }

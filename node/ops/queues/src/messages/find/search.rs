@@ -88,7 +88,7 @@ pub(super) async fn search(
                     || (key.is_some() && message.headers.get(KEY) == key);
             (is_named && any_text.fits(message)) || alternative.as_ref().is_some_and(|it| it.fits(message))
         };
-        let sweep = topic.search_back_or(&selector, is_also_meant, (below, room), |sequence, message| {
+        let sweep = topic.search_back(&selector, is_also_meant, (below, room), |sequence, message| {
             matches.push((sequence, Story::new(node, topic, message), unwanted(node, topic, message)));
             matches.len() < wanted
         });

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Longest position that is sent in a URL, which has less than 64 KiB. A longer one goes into the body.
-pub const POSITION_IN_URL_MAX: usize = 65_000;
+const POSITION_IN_URL_MAX: usize = 65_000;
 
 const GONE: &str = "had messages that went unread: they were emptied or deleted, are beyond the policy keep, or are not at its replica";
 const UNCOPIED: &str =

@@ -235,7 +235,7 @@ mod tests {
 
     fn told(snapshot: &Snapshot) -> Vec<String> {
         let mut snapshot = snapshot.clone();
-        snapshot.diagnose_under(&Alarms::default(), &Default::default());
+        snapshot.diagnose(&Alarms::default(), &Default::default());
         snapshot.findings.into_iter().map(|finding| format!("{} {}", finding.what, finding.says)).collect()
     }
 
@@ -284,7 +284,7 @@ mod tests {
         };
         let mut topic =
             TopicRow { topic: "t".into(), channels: (0..100).map(worker).collect(), ..TopicRow::default() };
-        topic.diagnose_under(&Alarms::default(), &Default::default());
+        topic.diagnose(&Alarms::default(), &Default::default());
         let [finding] = &of_topic(&topic)[..] else { panic!("there is not just one") };
         assert_eq!(finding.what, "t / broadcast.*#ephemeral");
         assert!(finding.says.ends_with("web.98.0000000a#ephemeral, and others have the same trouble."));
@@ -379,7 +379,7 @@ mod tests {
             Snapshot { nodes: vec![NodeRow::default(), NodeRow::default()], ..Snapshot::default() };
         mesh.nodes[0].figures.uptime_s = 60;
         mesh.nodes[1].host = "h2".into();
-        mesh.diagnose_under(&Alarms::default(), &Default::default());
+        mesh.diagnose(&Alarms::default(), &Default::default());
         assert_eq!((mesh.findings.len(), mesh.unsettled), (0, vec!["h2".to_owned()]));
     }
 

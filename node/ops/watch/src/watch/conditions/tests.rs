@@ -24,7 +24,7 @@ fn absent(state: &str, for_ms: u64) -> NodeRow {
 fn checked(change: impl FnOnce(&mut Snapshot)) -> Snapshot {
     let mut mesh = Snapshot { now_ms: NOW, nodes: vec![node(1), node(2)], ..Snapshot::default() };
     change(&mut mesh);
-    mesh.diagnose_under(&Alarms::default(), &Default::default());
+    mesh.diagnose(&Alarms::default(), &Default::default());
     mesh
 }
 
