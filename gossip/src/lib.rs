@@ -45,7 +45,6 @@ mod suspicion;
 mod timers;
 mod view;
 
-pub use bruit_wire::{Capabilities, Capability};
 pub use catalogue::{
     Absence, Boundary, BoundaryId, Catalogue, CatalogueStats, Entry, FAILOVER_OWNERS_MAX, Heard, Home,
     HomeChange, Lag, Leaver, LeftBehind, LeftSums, LeftTopic, LogEnd, Merged, NEWS_MAX, NewsKey, PAUSES_MAX,

@@ -14,11 +14,11 @@ use std::{
     time::Duration,
 };
 
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{Capabilities, Capability, ChannelName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    About, Capabilities, Capability, ChannelHash, Interest, Name, NodeId, Peer,
+    About, ChannelHash, Interest, Name, NodeId, Peer,
     catalogue::{
         FailoverNodes, Hide, Histories, Home, Homes, Policies, Policy, PolicyHistory, Statement, Storage,
         differing, history_at, naming, policy_at,

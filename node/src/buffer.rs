@@ -2,11 +2,11 @@
 
 use std::{path::Path, sync::Arc};
 
-use bruit_config::{Config, Options, Policy};
+use bruit_config::{Config, Options};
 use bruit_env::{Env, exit, salvage::may_be_bad_block};
 use bruit_gossip::{Identity, IdentityError};
 use bruit_http::local::{DAMAGED, LocalNode};
-use bruit_policy::QUOTA;
+use bruit_policy::{Policy, QUOTA};
 
 use crate::{
     data::DataError,

@@ -27,12 +27,15 @@ pub use self::{
     running::{Ready, run_with},
 };
 pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard};
+pub use bruit_broker::{LatencyConfig, Limits, ReplicationConfig, WhenAlone};
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 pub use bruit_config::{
-    Alarms, ClassicConfig, ClientAuth, Config, Durability, DurabilityRule, JournalConfig, LatencyConfig,
-    Limits, LogControl, LogFormat, MeshConfig, Options, Pki, Policy, PushDeclaration, PushTarget, Relay,
-    Reload, ReplicationConfig, Role, SeedSource, Sockets, StatsdConfig, Supervisor, TlsConfig, TlsRequired,
-    TlsVersion, WhenAlone,
+    Alarms, ClassicConfig, Config, LogControl, LogFormat, MeshConfig, Options, Pki, PushDeclaration,
+    PushTarget, Relay, Role, SeedSource, Sockets, StatsdConfig, Supervisor,
 };
+pub use bruit_env::Reload;
 pub use bruit_http::listen::ListenError;
+pub use bruit_journal::{Durability, DurabilityRule, JournalConfig};
+pub use bruit_layers::{ClientAuth, TlsConfig, TlsRequired, TlsVersion};
+pub use bruit_policy::Policy;
 pub use bruit_wire::trust::Trusted;

@@ -10,9 +10,11 @@ pub(crate) mod leftovers;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
-use bruit_broker::{Broker, RangeSet, Refused, Topic, is_dead_letter_channel};
+use bruit_broker::{Broker, Topic};
 use bruit_config::Config;
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_env::Env;
+use bruit_journal::{admission::Refused, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicName, human};
 use serde::Deserialize;
 

@@ -7,11 +7,10 @@
 //! An address counts only if the node is certain of it when its process starts. A host that is offline has not moved, and neither
 //! has one whose address changes under a running node.
 
-use bruit_broker::Numbering;
 use bruit_cluster::Choice;
 use bruit_config::Config;
 use bruit_env::Env;
-use bruit_journal::LEFT_OUT;
+use bruit_journal::{LEFT_OUT, numbering::Numbering};
 
 const FILE: &str = "place";
 const FILE_MAX: usize = 4096;

@@ -3,9 +3,10 @@
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_access::auth::Auth;
-use bruit_broker::{Broker, Location, Tasks};
+use bruit_broker::{Broker, Tasks};
 use bruit_cluster::{Choice, MeshHandle, MeshReady, Namesake, policies};
-use bruit_config::{Config, NSQ_VERSION, Options, Ports, Role, TlsRequired};
+use bruit_config::{Config, NSQ_VERSION, Options, Ports, Role};
+use bruit_delivery::proximity::Location;
 use bruit_env::{
     BoxFut, Env, Listener,
     exit::{self, Exit, Exiting},
@@ -14,9 +15,9 @@ use bruit_gossip::NodeId;
 use bruit_homes::Homes;
 use bruit_http::listen::{Address, listen, listen_in_background};
 use bruit_journal::RecoveryReport;
-use bruit_layers::{TlsAcceptor, follow_certificate};
+use bruit_layers::{TlsAcceptor, TlsRequired, follow_certificate};
 use bruit_lookupd::Registry;
-use bruit_monitor::{health, statsd, watch::Watch};
+use bruit_monitor::{health, statsd};
 use bruit_nsq::{Parts, ServerFacts, serve};
 use bruit_parts::NodeParts;
 use bruit_queues::Queues;
@@ -25,6 +26,7 @@ use bruit_replication::{
     drain::{self, Retiring},
 };
 use bruit_rest::http::{self, HttpState};
+use bruit_watch::watch::Watch;
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout, timeout_at},

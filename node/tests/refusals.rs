@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bruit_broker::Refused;
 use bruit_client::{
     Client,
     nodes::node_address,
@@ -12,6 +11,7 @@ use bruit_config::Config;
 use bruit_env::real;
 use bruit_fetch::{Bounds, HttpClient};
 use bruit_http::{guard::REVOKED, reply::ApiError};
+use bruit_journal::admission::Refused;
 use bruit_node::Embedded;
 use bruit_queues::Error;
 use bruit_wire::{

@@ -1,7 +1,7 @@
 //! Message bodies that check themselves: each carries its key and a digest, which reveals a changed, truncated or
 //! mixed-up body.
 
-use crate::dice::{Dice, digest};
+use bruit_machine::dice::{Dice, digest};
 
 /// The number of one published message, unique in a run.
 pub type Key = u64;

@@ -6,12 +6,10 @@ use std::{
     time::Duration,
 };
 
-use bruit_chaos::fault::{Detail, Fault};
+use bruit_plans::fault::{Detail, Fault};
+use bruit_turmoil::world::{Ether, MESH_PORT, Weather};
 
-use crate::{
-    plan::Faults,
-    world::{Ether, MESH_PORT, Weather},
-};
+use crate::plan::Faults;
 
 /// Carries out a plan's faults of the network, and heals everything in the end.
 #[derive(Debug)]

@@ -2,6 +2,7 @@
 
 use std::{fmt, io, time::Duration};
 
+use bruit_turmoil::world::{HTTP_PORT, TCP_PORT};
 use bruit_wire::{
     MessageId,
     nsq::{self, FrameDecoder, FrameType, MessageView},
@@ -13,8 +14,6 @@ use tokio::{
     time::timeout,
 };
 use turmoil::net::TcpStream;
-
-use crate::world::{HTTP_PORT, TCP_PORT};
 
 /// Largest frame or HTTP answer that a client takes, bytes.
 const ANSWER_LEN_MAX: usize = 1 << 20;

@@ -5,8 +5,8 @@ use std::{
     fmt,
 };
 
-use bruit_chaos::Fault;
 use bruit_machine::shrink::fewest;
+use bruit_plans::fault::Fault;
 
 use crate::{
     body::Key,

@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path};
 
-use bruit_chaos::{Report, fault::Kind};
+use bruit_plans::{fault::Kind, report::Report};
 
 use crate::{
     check::{Ledger, record},
@@ -37,7 +37,7 @@ pub fn write(folder: &Path, plan: &Plan, verdict: &Verdict) -> io::Result<String
 }
 
 /// Return the report of the run itself. A run of the `exported` plan would be another.
-fn report(plan: &Plan, exported: bruit_chaos::Plan, verdict: &Verdict) -> Report {
+fn report(plan: &Plan, exported: bruit_plans::plan::Plan, verdict: &Verdict) -> Report {
     let mut recording = record(&Ledger::new(plan, &verdict.history), exported);
     plan.faults
         .list

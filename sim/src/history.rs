@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use bruit_machine::trace::Trace;
 use bruit_wire::MessageId;
 use parking_lot::Mutex;
 
-use crate::{body::Key, plan::Place, record::Hit, trace::Trace};
+use crate::{body::Key, plan::Place, record::Hit};
 
 /// Number of a publishing command, unique in a run.
 pub type Op = u32;
@@ -237,7 +238,7 @@ impl Recorder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trace::SimClock;
+    use bruit_machine::trace::SimClock;
 
     #[test]
     fn records_know_their_time_and_the_nodes_process() {

@@ -26,6 +26,3 @@ pub mod record;
 pub mod run;
 pub mod scenario;
 mod verdict;
-
-pub use bruit_machine::{dice, disk, panics, trace};
-pub use bruit_turmoil::world;

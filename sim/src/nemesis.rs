@@ -7,16 +7,18 @@ use std::{
     time::Duration,
 };
 
-use bruit_chaos::fault::{Access, Detail, Fault, Kind, Rate};
-
-use crate::{
+use bruit_machine::{
     dice::Dice,
     disk::{Failing, Faults, Flip, Pace},
+};
+use bruit_plans::fault::{Access, Detail, Fault, Kind, Rate};
+use bruit_turmoil::world::Host;
+
+use crate::{
     gate::Gate,
     history::{Down, Event},
     nodes::Node,
     record::{self, Hit},
-    world::Host,
 };
 
 /// The nemesis of one node.

@@ -3,20 +3,19 @@
 use std::{cell::Cell, future::pending, net::IpAddr, sync::Arc};
 
 use bruit_gossip::{Profile, Secret};
+use bruit_machine::{dice::Dice, disk::SimDisk};
 use bruit_node::{Config, Durability, DurabilityRule, Relay, WhenAlone};
+use bruit_turmoil::world::{Ether, GOSSIP_PORT, Machine, placed};
 use bruit_wire::Endpoint;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{
-    dice::Dice,
-    disk::SimDisk,
     gate::Gate,
     history::{Down, Event, Recorder},
     nemesis::Nemesis,
     plan::{Joining, Plan, Stranger},
     process::{Life, Process, host},
-    world::{Ether, GOSSIP_PORT, Machine, placed},
 };
 
 /// One node of a run. Cheap to clone; all clones are the same node.

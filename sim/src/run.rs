@@ -2,26 +2,29 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use bruit_machine::{
+    dice::Dice,
+    disk::Wear,
+    panics::PanicWatch,
+    trace::{SimClock, Trace},
+};
+use bruit_sweep::Finding;
+use bruit_turmoil::world::{Ether, epoch};
 use parking_lot::Mutex;
 
 pub use crate::verdict::{Tally, Verdict};
 use crate::{
     cables::Cables,
-    check::{Finding, Ledger, check},
+    check::{Ledger, check},
     clients::{self, Findings},
-    dice::Dice,
-    disk::Wear,
     gate::Gate,
     history::Recorder,
     nemesis::Nemesis,
     nodes::{Node, raise},
-    panics::PanicWatch,
     plan::Plan,
     process::{Life, Process, bruit},
     scenario::Scenario,
-    trace::{SimClock, Trace},
     verdict::tally,
-    world::{Ether, epoch},
 };
 
 /// Name of the host that all clients are on.

@@ -4,15 +4,13 @@ pub mod regressions;
 
 use std::time::Duration;
 
-use bruit_chaos::fault::Kind;
+use bruit_machine::dice::Dice;
+use bruit_plans::fault::Kind;
 
 use self::regressions::REGRESSIONS;
-use crate::{
-    dice::Dice,
-    plan::{
-        Channel, Clients, Consumer, Durability, Errand, Joining, Place, Plan, Publisher, Setting, Stranger,
-        Topic, faults::FOR_GOOD,
-    },
+use crate::plan::{
+    Channel, Clients, Consumer, Durability, Errand, Joining, Place, Plan, Publisher, Setting, Stranger,
+    Topic, faults::FOR_GOOD,
 };
 
 /// A named kind of trouble.

@@ -6,13 +6,10 @@ use std::{
     time::Duration,
 };
 
-use bruit_sweep::{Outcome, write_findings};
+use bruit_machine::disk::Wear;
+use bruit_sweep::{Finding, Outcome, write_findings};
 
-use crate::{
-    check::Finding,
-    disk::Wear,
-    history::{Down, Event, Record},
-};
+use crate::history::{Down, Event, Record};
 
 /// The result of a run.
 #[derive(Debug)]

@@ -13,12 +13,12 @@ use std::{
 };
 
 use bruit_env::{Entropy, Env, Spawn, WallClock};
-use bruit_sim::{
+use bruit_machine::{
     dice::Dice,
     disk::SimDisk,
     trace::{SimClock, Trace},
-    world::{Ether, Machine, Weather, epoch},
 };
+use bruit_turmoil::world::{Ether, Machine, Weather, epoch};
 use quinn::{
     AsyncTimer, AsyncUdpSocket, ClientConfig, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig,
     Runtime, ServerConfig, TokioRuntime,

@@ -15,11 +15,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_wire::trust::Admission;
+use bruit_wire::{Capabilities, trust::Admission};
 use bytes::Bytes;
 
 use super::{Catalogue, NewsKey, notes::Note};
-use crate::{Capabilities, FORGET_AFTER_MAX, Interest, Member, NodeId, Now, REMEMBERED, codec::take};
+use crate::{FORGET_AFTER_MAX, Interest, Member, NodeId, Now, REMEMBERED, codec::take};
 
 pub(super) const STORAGE: u8 = 1;
 const HOLDS_COPIES: u8 = 1;
@@ -265,7 +265,8 @@ pub(super) fn parse_forget_after(seconds: [u8; 4]) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{About, Capability, MemberState, Peer};
+    use crate::{About, MemberState, Peer};
+    use bruit_wire::Capability;
 
     const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
 

@@ -1,9 +1,9 @@
 //! What a node has to know to give topics a home for their `order` or `dedupe`.
 
-use bruit_wire::TopicName;
+use bruit_wire::{Capability, TopicName};
 
 use super::View;
-use crate::{Capability, NodeId};
+use crate::NodeId;
 
 impl View {
     /// Whether a member has said that it gives no implied homes. One that is [turned away](crate::Outdated) does not count: it

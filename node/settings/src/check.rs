@@ -2,8 +2,8 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use bruit_broker::Limits;
-use bruit_config::{Config, Options, ReplicationConfig};
+use bruit_broker::{Limits, ReplicationConfig};
+use bruit_config::{Config, Options};
 use bruit_env::ALIGNMENT;
 use bruit_gossip::{ADDRESSES_MAX, FORGET_AFTER_MAX, TEXT_MAX};
 use bruit_journal::JournalConfig;

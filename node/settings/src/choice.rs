@@ -1,7 +1,8 @@
 //! Settings that take one of a few words. One table of words per type serves parsing, display and error messages.
 
 use bruit_access::auth::{AuthMethod, HttpGuard};
-use bruit_config::{LogFormat, Relay, WhenAlone};
+use bruit_broker::WhenAlone;
+use bruit_config::{LogFormat, Relay};
 use bruit_gossip::Profile;
 use bruit_journal::Durability;
 use bruit_layers::{ClientAuth, TlsRequired, TlsVersion};

@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::Url;
 use bruit_cluster::GOSSIP_PORT;
+use bruit_fetch::Url;
 use bruit_journal::DurabilityRule;
 use bruit_wire::{Endpoint, InvalidSize, Listening, parse_duration, parse_size, show_duration, show_size};
 

@@ -1,6 +1,6 @@
 //! Policies of one node: `orders/*: max-attempts=5` as a flag, and a table of tables in the file.
 
-use bruit_config::Policy;
+use bruit_policy::Policy;
 use toml::de::{DeTable, DeValue};
 
 use super::form::Form;

@@ -2,8 +2,8 @@
 
 mod declaration;
 
-use bruit_access::http_client::Url;
 use bruit_config::{Config, PushDeclaration, PushTarget};
+use bruit_fetch::Url;
 use bruit_wire::{ChannelName, is_valid_name};
 use toml::de::DeValue;
 

@@ -14,6 +14,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use bruit_env::{exit::Exiting, real::Platform};
 use bruit_node::Config;
+use bruit_plans::fault::Kind;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::{
@@ -24,7 +25,6 @@ use tokio::{
 
 use crate::{
     board::{Board, Conditions},
-    fault::Kind,
     plan::Binary,
 };
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bruit_env::Env;
+use bruit_plans::fault::{Detail, Fault, Kind, Target};
 use parking_lot::Mutex;
 use rustix::process::Pid;
 use tokio::{
@@ -20,7 +21,6 @@ use crate::{
     bit_rate::BitRate,
     conduct::Manner,
     cpu_share::CpuShare,
-    fault::{Detail, Fault, Kind, Target},
     ledger::{Id, Ledger, fingerprint},
     line::{Direction, Lines},
     message::Message,

@@ -5,14 +5,11 @@ use bruit_journal::{
     record::{Found, Record, Walk},
     segment::{FIRST_RECORD, FileKind, Front, SegmentHeader, kind_of},
 };
+use bruit_plans::fault::{Aim, Part};
 use bruit_wire::nsq::{MessageView, message_frames};
 use rand::{RngExt, rngs::StdRng};
 
-use crate::{
-    attempts::fingerprint,
-    drive::Image,
-    fault::{Aim, Part},
-};
+use crate::{attempts::fingerprint, drive::Image};
 
 /// Three times in four, one of the last so many records is hit: their messages are the likeliest to be unfinished.
 const RECENT: usize = 16;

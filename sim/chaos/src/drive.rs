@@ -3,8 +3,7 @@
 use std::{collections::BTreeMap, io, time::Duration};
 
 use bruit_journal::segment::{FileKind, kind_of};
-
-use crate::fault::Detail;
+use bruit_plans::fault::Detail;
 
 /// How often a copy is begun again because a file was renamed under it.
 const ATTEMPTS_MAX: usize = 20;

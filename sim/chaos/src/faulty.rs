@@ -14,6 +14,7 @@ use std::{
 use bruit_env::{
     AlignedBuf, BoxFut, Conn, DirEntry, DirLock, Disk, DiskFile, Ends, Env, Listener, Net, Open,
 };
+use bruit_plans::fault::Kind;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use parking_lot::Mutex;
@@ -28,7 +29,6 @@ use crate::{
     application,
     board::Board,
     cpu,
-    fault::Kind,
     line::UDP_HEADERS,
     link::{self, arrival},
 };

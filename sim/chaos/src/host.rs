@@ -8,6 +8,7 @@ use bruit_env::{
     exit::{self, Exit, Exiting},
 };
 use bruit_node::{Config, Options, RunError};
+use bruit_plans::fault::{Address, Detail, Kind};
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout},
@@ -17,7 +18,6 @@ use crate::{
     binary,
     board::{Addresses, Board},
     drive::Drive,
-    fault::{Address, Detail, Kind},
     faulty, process,
 };
 

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use bruit_access::message_headers::{
+use bruit_fetch::message_headers::{
     self,
     batch::{self, Entry},
 };
+use bruit_plans::fault::Queue;
 use bruit_policy::{DECLARABLE, Policy};
 use bruit_wire::parse_duration;
 use http::{Method, Request, Response, StatusCode};
@@ -16,7 +17,6 @@ use crate::{
     conduct::OUTSIDER,
     evidence::Unanswered,
     exchange::Exchange,
-    fault::Queue,
     leased::Leased,
     ledger::{Id, Ledger, Party, Publish, Setback},
     lost_ack::LostAck,

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
+use bruit_plans::json::{list, number, text};
 use serde_json::Value;
 
-use crate::{
-    json::{list, number, text},
-    ledger::{Held, Id, fingerprint},
-};
+use crate::ledger::{Held, Id, fingerprint};
 
 /// The most messages that `/messages` returns.
 const PAGE_MAX: usize = 1000;

@@ -61,18 +61,6 @@ use bruit_plans::{
     attempts, audit, bit_rate, buffered, conduct, cpu_share, evidence, holding, id, judge, ledger, line,
     lost_ack, operations, outside, plan, report, story, traffic, trap, uses,
 };
-pub use bruit_plans::{
-    audit::{Copy, DiskState, Disks},
-    excuse::{Excuse, Tally},
-    fault::{self, Fault},
-    json,
-    ledger::fingerprint,
-    loss,
-    plan::{Mode, Plan},
-    recording::{Numbered, Recording},
-    render::annotations,
-    report::{ChannelReport, Report, Summary},
-};
 
 pub use self::{
     drive::{Drive, Image},

@@ -4,7 +4,8 @@
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
+use bruit_plans::fault::{Fault, Queue};
 use bruit_wire::nsq::{self, Content, FrameType, HeaderBlock, MessageView};
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
@@ -17,7 +18,6 @@ use tokio::{
 use crate::{
     application,
     board::Board,
-    fault::{Fault, Queue},
     fault_proxy::FaultProxy,
     idle::Idling,
     link::arrival,

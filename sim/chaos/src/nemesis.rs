@@ -24,6 +24,10 @@ use bruit_env::{
     exit::{self, Exiting},
 };
 use bruit_node::Config;
+use bruit_plans::{
+    fault::{Kind, Target},
+    loss::unused,
+};
 use futures_util::{FutureExt, future::try_join_all};
 use http::Method;
 use serde_json::Value;
@@ -45,13 +49,11 @@ use crate::{
     audit::Violations,
     board::{Addresses, Board},
     examiner::Examiner,
-    fault::{Kind, Target},
     fault_proxy::FaultProxy,
     host::{Host, Node},
     judge,
     ledger::Event,
     load::{self, Publisher},
-    loss::unused,
     message::Message,
     observer::Observer,
     plan::{Consumer, Plan},

@@ -13,13 +13,14 @@ mod unused;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bruit_access::http_client::{Bounds, HttpClient, HttpServer};
+use bruit_fetch::{Bounds, HttpClient, HttpServer};
+use bruit_plans::{fault::Kind, json::list};
 use bytes::Bytes;
 use http::{Method, Request, Response};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use crate::{binary, board::Board, fault::Kind, json::list};
+use crate::{binary, board::Board};
 
 /// How long the nodes may take to find each other.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);

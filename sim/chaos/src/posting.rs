@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use bruit_access::http_client::escaped;
 use bruit_env::Conn;
+use bruit_fetch::escaped;
 use http::Response;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

@@ -3,11 +3,11 @@
 use std::{future::poll_fn, sync::Arc, task::ready, time::SystemTime};
 
 use bruit_env::{BoxFut, Env, Spawn, WallClock};
+use bruit_plans::fault::Kind;
 
 use crate::{
     board::{Board, Conditions},
     cpu,
-    fault::Kind,
 };
 
 /// Wrap the environment of the node at position `node`. The wrappers are used very often, so a node gets only those

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
+use bruit_plans::json::list;
 use bytes::Bytes;
 use http::Request;
 use tokio::time::timeout;
@@ -12,7 +13,6 @@ use crate::{
     answering::{self, Batch},
     board::Board,
     idle::Idling,
-    json::list,
     leased::Leased,
     ledger::Party,
     message::{Message, requeue_ms},

@@ -2,17 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
+use bruit_plans::json::{list, text};
 use http::Method;
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    board::Board,
-    json::{list, text},
-    ledger::fingerprint,
-    observer::Observer,
-    plan::TIMEOUT,
-};
+use crate::{board::Board, ledger::fingerprint, observer::Observer, plan::TIMEOUT};
 
 const INTERVAL: Duration = Duration::from_millis(700);
 

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use bruit_env::Conn;
+use bruit_plans::json::list;
 use http::Response;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -13,7 +14,6 @@ use crate::{
     board::Board,
     fault_proxy::FaultProxy,
     idle::Idling,
-    json::list,
     message::Message,
     operations::{ANSWER_TIMEOUT_MS, OPERATOR, Verb},
     plan::{Consumer, Producer, SQS_CHANNEL, TIMEOUT, is_fifo},

@@ -8,7 +8,7 @@ mod policies;
 
 use std::{fmt, time::Duration};
 
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
 use bruit_policy::Policy;
 use bruit_wire::{parse_duration, show_duration};
 

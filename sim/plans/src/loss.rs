@@ -17,7 +17,8 @@ mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_policy::{DEAD_SUFFIX, Policy};
+use bruit_journal::replay::DEAD_SUFFIX;
+use bruit_policy::Policy;
 
 pub(crate) use self::terms::{Terms, first_creation};
 use crate::{

@@ -15,10 +15,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use bruit_chaos::{
-    Drive, Host, Image, Software,
-    fault::{Access, Detail, Rate},
-};
+use bruit_chaos::{Drive, Host, Image, Software};
 use bruit_env::{ALIGNMENT, BoxFut, Entropy, Env, Spawn, WallClock};
 use bruit_machine::{
     crypto,
@@ -28,6 +25,7 @@ use bruit_machine::{
     trace::Trace,
 };
 use bruit_node::Config;
+use bruit_plans::fault::{Access, Detail, Rate};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

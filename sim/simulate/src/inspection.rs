@@ -8,11 +8,14 @@ mod segments;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
-use bruit_chaos::{Copy, DiskState, Disks, fingerprint};
 use bruit_env::Env;
 use bruit_gossip::{Identity, NodeId};
 use bruit_journal::{JournalConfig, Opened, checkpoint::ChannelState, ranges::RangeSet};
 use bruit_machine::disk::SimDisk;
+use bruit_plans::{
+    audit::{Copy, DiskState, Disks},
+    ledger::fingerprint,
+};
 use futures_util::future::LocalBoxFuture;
 use tracing::{instrument::WithSubscriber, subscriber::NoSubscriber};
 

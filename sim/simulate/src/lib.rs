@@ -18,7 +18,8 @@ mod shrink;
 mod strays;
 mod testing;
 
-pub use bruit_chaos::{ChannelReport, Message, Report};
+pub use bruit_chaos::Message;
+pub use bruit_plans::report::{ChannelReport, Report};
 
 pub use self::{
     mesh::{Mesh, Net},

@@ -9,8 +9,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_chaos::{Message, Nemesis, Report};
+use bruit_chaos::{Message, Nemesis};
 use bruit_env::exit::{self, Exiting};
+use bruit_plans::report::Report;
 use bruit_wire::is_valid_name;
 use tokio::{
     io::{AsyncRead, AsyncWrite},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bruit_chaos::{Plan, Report};
+use bruit_plans::{plan::Plan, report::Report};
 
 /// Names that differ in more letters than this are taken to be different on purpose.
 const TYPOS_MAX: usize = 2;

@@ -10,10 +10,11 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bruit_chaos::{Nemesis, Plan, Report};
+use bruit_chaos::Nemesis;
 use bruit_env::exit;
 use bruit_gossip::Secret;
 use bruit_machine::{dice::Dice, disk::SimDisk, panics::PanicWatch};
+use bruit_plans::{plan::Plan, report::Report};
 use bruit_wire::human::span;
 use futures_util::FutureExt;
 use tokio::{
@@ -131,7 +132,7 @@ async fn start(plan: &Plan, seed: u64, world: &Arc<World>) -> Result<(Nemesis, V
         nemesis.add(place(config, position, scale), Box::new(host)).await?;
     }
     nemesis.add_buffers(|name| {
-        let dice = dice.fork(bruit_chaos::fingerprint(name.as_bytes()));
+        let dice = dice.fork(bruit_plans::ledger::fingerprint(name.as_bytes()));
         Ok((Box::new(SimHost::new(world, &format!("{name}.buffer"), dice, None)), DATA.into()))
     })?;
     // Even a sleep of no time would change the runs that are recorded.

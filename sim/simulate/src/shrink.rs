@@ -3,8 +3,8 @@
 use std::{fmt, time::Duration};
 
 use anyhow::Result;
-use bruit_chaos::{Fault, Plan, Report};
 use bruit_machine::shrink::fewest;
+use bruit_plans::{fault::Fault, plan::Plan, report::Report};
 
 use crate::run::Outcome;
 

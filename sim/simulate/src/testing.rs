@@ -3,7 +3,7 @@
 use std::{cell::RefCell, env, path::Path, rc::Rc};
 
 use anyhow::{Context, Result, bail, ensure};
-use bruit_chaos::{Mode, Plan};
+use bruit_plans::plan::{Mode, Plan};
 
 use crate::{
     mesh::Mesh,

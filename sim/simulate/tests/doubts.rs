@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, collections::BTreeSet, rc::Rc, time::Duration};
 
-use bruit_chaos::Plan;
+use bruit_plans::plan::Plan;
 use bruit_simulate::{Mesh, Net, command::simulate_adjusted};
 use serde_json::Value;
 use tokio::{

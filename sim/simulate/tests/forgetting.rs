@@ -79,7 +79,7 @@ fn a_sidecar_that_is_no_longer_listed_is_awaited_only_for_its_time() {
     let plan = "length = '130s'\nfaults = '5s power-off n3 for 200s'\n\
                 settings = { hold_copies = false, forget_after = '80s', n1.hold_copies = true, n2.hold_copies = true }\n\
                 topics.other = {}\nproducers.other = { topic = 'other', rate = '6/m', at = 'n1' }";
-    let drain_on_stop = |plan: &mut bruit_chaos::Plan| {
+    let drain_on_stop = |plan: &mut bruit_plans::plan::Plan| {
         (plan.config.drain_on_stop, plan.config.remember_drain) = (true, false)
     };
     story_of_plan(plan, drain_on_stop, "forgetting-sidecar", async |user| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bruit_chaos::{Mode, Plan};
+use bruit_plans::plan::{Mode, Plan};
 use bruit_simulate::{Mesh, command, simulate};
 use serde_json::Value;
 use tokio::time::sleep;

@@ -1,6 +1,6 @@
 //! A host that drains on stop and keeps no copies leaves the lists when it is down, but may only be offline. That host is n3.
 
-use bruit_chaos::Plan;
+use bruit_plans::plan::Plan;
 
 use crate::doubts::{User, accept_alone, story_of_plan};
 

@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Finding;
-use crate::{
-    clients::Snapshot,
-    world::{GOSSIP_PORT, TCP_PORT},
-};
+use bruit_sweep::Finding;
+use bruit_turmoil::world::{GOSSIP_PORT, TCP_PORT};
+
+use crate::clients::Snapshot;
 
 /// The facts that the nodes' answers must match.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use super::{Finding, Ledger, Life};
+use bruit_sweep::Finding;
+
+use super::{Ledger, Life};
 
 /// How long a publisher may be kept waiting.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);

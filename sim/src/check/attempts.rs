@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use super::{AnswerKind, Delivery, Finding, Ledger, in_flight::ARRIVAL};
+use bruit_sweep::Finding;
+
+use super::{AnswerKind, Delivery, Ledger, in_flight::ARRIVAL};
 
 /// The resolution of timers.
 const TICK: Duration = Duration::from_millis(2);

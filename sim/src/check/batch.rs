@@ -1,6 +1,8 @@
 //! I3: an MPUB arrives whole or not at all, whatever happens in the middle of it.
 
-use super::{Finding, Ledger, Operation, ledger::Outcome};
+use bruit_sweep::Finding;
+
+use super::{Ledger, Operation, ledger::Outcome};
 use crate::plan::Durability;
 
 pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {

@@ -6,9 +6,10 @@ use std::{
     time::Duration,
 };
 
+use bruit_sweep::Finding;
 use bruit_wire::MessageId;
 
-use super::{Delivery, Finding, Ledger, in_flight::let_go_at};
+use super::{Delivery, Ledger, in_flight::let_go_at};
 use crate::{body::Key, history::Conn, plan::Durability};
 
 pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {

@@ -1,13 +1,17 @@
 //! I1 for durable channels: an acknowledged message is finished on every channel that its node knew at that time.
 //!
-//! [`bruit_chaos::loss`] decides what is lost, as it does for users. This file tells it what the clients saw, and which
+//! [`bruit_plans::loss`] decides what is lost, as it does for users. This file tells it what the clients saw, and which
 //! messages were promised to nobody.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bruit_chaos::{Numbered, Recording, loss::Loss};
+use bruit_plans::{
+    loss::Loss,
+    recording::{Numbered, Recording},
+};
+use bruit_sweep::Finding;
 
-use super::{AnswerKind, Finding, Ledger, Operation, Outcome};
+use super::{AnswerKind, Ledger, Operation, Outcome};
 use crate::{
     body::Key,
     plan::{Durability, Place, export},
@@ -29,7 +33,7 @@ pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
 }
 
 /// Enter what the clients of a run saw into the ledger of the users' plan that stands for it.
-pub fn record(ledger: &Ledger<'_>, plan: bruit_chaos::Plan) -> Recording {
+pub fn record(ledger: &Ledger<'_>, plan: bruit_plans::plan::Plan) -> Recording {
     let mut recording = Recording::new(plan);
     record_publishes(ledger, &mut recording);
     record_deliveries(ledger, &mut recording);

@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Ledger, Operation};
+use bruit_sweep::Finding;
+
+use super::{Ledger, Operation};
 use crate::body::Key;
 
 /// How many messages an owner may send in its turn: as many as RDY, but at most the first number and at least the

@@ -11,9 +11,10 @@
 
 use std::time::Duration;
 
-use bruit_chaos::fault::{Fault, Kind};
+use bruit_plans::fault::{Fault, Kind};
+use bruit_sweep::Finding;
 
-use super::{Answer, AnswerKind, Delivery, Finding, Ledger, Operation, in_flight::ARRIVAL, life::FAILOVER};
+use super::{Answer, AnswerKind, Delivery, Ledger, Operation, in_flight::ARRIVAL, life::FAILOVER};
 
 /// How much later than a FIN a publish must be sent to be its witness. The node's own delay is 10 ms; the rest is
 /// for the way there.

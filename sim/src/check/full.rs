@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use super::{Consumer, Finding, Ledger, Outcome, in_flight::free_at};
+use bruit_sweep::Finding;
+
+use super::{Consumer, Ledger, Outcome, in_flight::free_at};
 use crate::{history::Conn, plan::Place};
 
 /// A shorter time without room proves nothing.

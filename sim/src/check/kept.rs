@@ -6,8 +6,10 @@ use std::{
     time::Duration,
 };
 
+use bruit_sweep::Finding;
+
 use super::{
-    Consumer, Finding, Ledger, Operation, Outcome,
+    Consumer, Ledger, Operation, Outcome,
     durable::{self, describe, is_promised},
 };
 use crate::{

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_chaos::fault::{Detail, Fault};
+use bruit_plans::fault::{Detail, Fault};
 use bruit_wire::MessageId;
 
 use super::life::{Life, RETURNING};

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Delivery, Finding, Ledger};
+use bruit_sweep::Finding;
+
+use super::{Delivery, Ledger};
 
 /// How long messages may still arrive that were on their way when the channel was paused.
 const ON_ITS_WAY: Duration = Duration::from_millis(100);

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use bruit_machine::dice::Dice;
+use bruit_sweep::Finding;
 use bruit_wire::MessageId;
 
-use super::{Finding, Ledger};
+use super::Ledger;
 use crate::{
     body::Key,
-    dice::Dice,
     history::{Conn, Down, Event, Op, Record},
     plan::{Channel, Durability, Place, Plan, Setting, Topic},
 };

@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Ledger};
+use bruit_sweep::Finding;
+
+use super::Ledger;
 use crate::{body::Key, history::Counts, plan::Place};
 
 pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, io, time::Duration};
 
+use bruit_machine::dice::Dice;
 use bruit_wire::{
     MessageId,
     nsq::{self, FrameType},
@@ -13,7 +14,6 @@ use super::{Phase, Site};
 use crate::{
     body,
     client::{Client, Identify, Message},
-    dice::Dice,
     history::{Conn, Event, Recorder},
     plan,
 };

@@ -7,15 +7,15 @@ use std::{
     time::Duration,
 };
 
+use bruit_machine::dice::Dice;
+use bruit_sweep::Finding;
 use bruit_wire::nsq;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{alongside, errands::Errands, requests::Acknowledged, retry, sums::Sums};
 use crate::{
     body::{self, Key},
-    check::Finding,
     client::{Client, get_json},
-    dice::Dice,
 };
 
 /// The channel whose consumer fails, and that of its dead letters.

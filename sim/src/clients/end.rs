@@ -7,12 +7,12 @@ use std::{
     time::Duration,
 };
 
+use bruit_machine::dice::Dice;
+use bruit_sweep::Finding;
 use tokio::time::{Instant, sleep};
 
 use super::{Phase, Site, Snapshot, errands::Errands, publisher, retry};
 use crate::{
-    check::Finding,
-    dice::Dice,
     history::{Counts, Event},
     plan::Place,
 };

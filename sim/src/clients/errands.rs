@@ -13,7 +13,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_chaos::fault::Kind;
+use bruit_machine::dice::Dice;
+use bruit_plans::fault::Kind;
+use bruit_sweep::Finding;
 use tokio::{
     task::spawn_local,
     time::{Instant, sleep},
@@ -21,11 +23,7 @@ use tokio::{
 
 use super::{Findings, Snapshot, retry};
 use crate::{
-    check::{
-        Finding,
-        agreement::{Truth, at_rest, soon},
-    },
-    dice::Dice,
+    check::agreement::{Truth, at_rest, soon},
     gate::Gate,
     history::{Down, Event},
     nodes::Node,

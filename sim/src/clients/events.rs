@@ -2,10 +2,12 @@
 
 use std::io;
 
+use bruit_machine::dice::Dice;
+use bruit_sweep::Finding;
 use serde_json::Value;
 
 use super::{errands::Errands, list};
-use crate::{check::Finding, client::get_json, dice::Dice};
+use crate::client::get_json;
 
 const TOPIC: &str = "bruit.events";
 const PAGER: &str = "pager";

@@ -2,15 +2,15 @@
 
 use std::{collections::BTreeSet, io, time::Duration};
 
+use bruit_machine::dice::Dice;
+use bruit_sweep::Finding;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::{errands::Errands, list, replay::CHANNEL};
 use crate::{
     body,
-    check::Finding,
     client::{get_json, http},
-    dice::Dice,
 };
 
 /// How long after the faults replicas may take to agree on who serves an owner.

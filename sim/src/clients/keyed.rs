@@ -8,12 +8,14 @@ use std::{
     time::Duration,
 };
 
+use bruit_machine::dice::Dice;
+use bruit_sweep::Finding;
 use bruit_wire::{MessageId, nsq};
 use serde_json::{Value, json};
 use tokio::{join, time::sleep};
 
 use super::{alongside, errands::Errands};
-use crate::{check::Finding, client::Client, dice::Dice};
+use crate::client::Client;
 
 const CHANNEL: &str = "one-by-one";
 

@@ -32,6 +32,9 @@ use std::{
 };
 
 use bruit_env::Rising;
+use bruit_machine::dice::Dice;
+use bruit_sweep::Finding;
+use bruit_turmoil::world::TCP_PORT;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{
@@ -42,14 +45,11 @@ use tokio::{
 pub use self::snapshot::Snapshot;
 use self::{end::End, errands::Errands};
 use crate::{
-    check::Finding,
     client::get_json,
-    dice::Dice,
     gate::Gate,
     history::{Counts, Event},
     nodes::Node,
     plan::{Place, Plan},
-    world::TCP_PORT,
 };
 
 /// Findings that clients report themselves, beside those from the history.

@@ -2,7 +2,9 @@
 
 use std::{cell::Cell, collections::BTreeSet, io, rc::Rc, time::Duration};
 
-use bruit_chaos::fault::Kind;
+use bruit_machine::dice::Dice;
+use bruit_plans::fault::Kind;
+use bruit_sweep::Finding;
 use serde_json::Value;
 use tokio::{
     task::JoinSet,
@@ -16,9 +18,7 @@ use super::{
 };
 use crate::{
     body::Key,
-    check::Finding,
     client::{http, refused},
-    dice::Dice,
     gate::Gate,
     history::Event,
     plan::{Deletion, Joining, Place},

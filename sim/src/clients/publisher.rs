@@ -2,6 +2,7 @@
 
 use std::{io, time::Duration};
 
+use bruit_machine::dice::Dice;
 use bruit_wire::nsq::{self, FrameType};
 use tokio::time::{Instant, sleep};
 
@@ -9,7 +10,6 @@ use super::{Phase, Site};
 use crate::{
     body,
     client::{Client, Identify},
-    dice::Dice,
     history::{Event, Op},
     plan::Publisher,
 };

@@ -3,10 +3,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use bruit_machine::dice::Dice;
+use bruit_sweep::Finding;
 use tokio::time::sleep;
 
 use super::errands::Errands;
-use crate::{body::Key, check::Finding, dice::Dice};
+use crate::body::Key;
 
 pub(super) const CHANNEL: &str = "replayed";
 const MESSAGES: usize = 30;

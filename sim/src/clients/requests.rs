@@ -7,13 +7,13 @@ use std::{
     time::Duration,
 };
 
+use bruit_sweep::Finding;
 use bruit_wire::nsq;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{errands::Errands, retry};
 use crate::{
     body::{self, Key},
-    check::Finding,
     client::{Client, Identify, TIMEOUT, http, refused},
 };
 

@@ -2,11 +2,13 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use bruit_machine::dice::Dice;
+use bruit_sweep::Finding;
 use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{alongside, errands::Errands, list, requests::Acknowledged};
-use crate::{body, check::Finding, dice::Dice};
+use crate::body;
 
 /// The channel that the node's messages are for.
 const CHANNEL: &str = "archive";

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use bruit_sweep::Finding;
 use serde_json::Value;
 
 use super::{errands::Errands, list};
-use crate::{check::Finding, client::get_json};
+use crate::client::get_json;
 
 /// What each channel said first in a process of the node.
 #[derive(Default)]

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use bruit_machine::dice::Dice;
+
 use super::{Place, Plan};
-use crate::dice::Dice;
 
 /// The clients of one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, fmt::Write, path::Path, time::Duration};
 
-use bruit_chaos::{Fault, Mode};
+use bruit_plans::{fault::Fault, plan::Mode};
 use bruit_wire::show_duration;
 
 use super::{Plan, faults::FOR_GOOD};
@@ -16,7 +16,7 @@ const TAIL: Duration = Duration::from_secs(1);
 const BREATH: Duration = Duration::from_millis(50);
 
 /// Return the nodes and the topics of `plan`, which is enough to judge losses.
-pub fn outline(plan: &Plan) -> bruit_chaos::Plan {
+pub fn outline(plan: &Plan) -> bruit_plans::plan::Plan {
     parsed(&(nodes(plan) + &topics(plan)), "")
 }
 
@@ -24,8 +24,8 @@ pub fn outline(plan: &Plan) -> bruit_chaos::Plan {
 ///
 /// # Panics
 /// It is not a valid plan, which is a bug here.
-pub fn parsed(text: &str, name: &str) -> bruit_chaos::Plan {
-    bruit_chaos::Plan::parse(text, Path::new(name), Mode::Test)
+pub fn parsed(text: &str, name: &str) -> bruit_plans::plan::Plan {
+    bruit_plans::plan::Plan::parse(text, Path::new(name), Mode::Test)
         .unwrap_or_else(|error| panic!("{error}\n{text}"))
 }
 
@@ -128,10 +128,8 @@ fn consumers(plan: &Plan) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        dice::Dice,
-        scenario::{SCENARIOS, regressions::REGRESSIONS},
-    };
+    use crate::scenario::{SCENARIOS, regressions::REGRESSIONS};
+    use bruit_machine::dice::Dice;
 
     #[test]
     fn every_scenario_gives_a_plan_that_both_commands_accept() {
@@ -140,7 +138,7 @@ mod tests {
                 let plan = scenario.plan(&mut Dice::new(seed));
                 let text = to_toml(&plan, seed, &[]);
                 for mode in [Mode::Simulation, Mode::Real { nodes: 3, has_program: false }] {
-                    let read = bruit_chaos::Plan::parse(&text, Path::new(scenario.name), mode);
+                    let read = bruit_plans::plan::Plan::parse(&text, Path::new(scenario.name), mode);
                     let read = read.unwrap_or_else(|error| panic!("{error}\n{text}"));
                     assert_eq!(read.nodes.len(), plan.nodes.members);
                     assert_eq!(read.schedule(seed), faults(&plan).0, "{text}");

@@ -1,11 +1,11 @@
-//! The faults of a run. They are lines of a user's plan, and may have a [`Detail`](bruit_chaos::fault::Detail).
+//! The faults of a run. They are lines of a user's plan, and may have a [`Detail`](bruit_plans::fault::Detail).
 
 use std::time::Duration;
 
-use bruit_chaos::fault::{Fault, Kind};
+use bruit_machine::dice::Dice;
+use bruit_plans::fault::{Fault, Kind};
 
 use super::{Joining, Nodes};
-use crate::dice::Dice;
 
 /// A node that is down for this long does not come back.
 pub const FOR_GOOD: Duration = Duration::from_secs(3600);

@@ -7,11 +7,12 @@ pub mod faults;
 
 use std::time::Duration;
 
+use bruit_machine::dice::Dice;
+
 pub use self::{
     clients::{Clients, Consumer, Deletion, Errand, Publisher},
     faults::Faults,
 };
-use crate::dice::Dice;
 
 /// The plan of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]

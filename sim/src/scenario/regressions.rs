@@ -4,11 +4,10 @@
 
 use std::time::Duration;
 
+use bruit_machine::dice::Dice;
+
 use super::{Scenario, copies, mesh, node};
-use crate::{
-    dice::Dice,
-    plan::{Clients, Deletion, Durability, Errand, Place, Plan},
-};
+use crate::plan::{Clients, Deletion, Durability, Errand, Place, Plan};
 
 /// All regressions, oldest first.
 pub const REGRESSIONS: [Scenario; 10] = [

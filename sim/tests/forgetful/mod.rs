@@ -73,7 +73,7 @@ fn assert_written(plan: &Plan, verdict: &Verdict) {
     files::write(folder.path(), plan, verdict).unwrap();
     let file = |ending| folder.path().join(format!("crash-{}.{ending}", verdict.seed));
 
-    let read = bruit_chaos::Plan::load(&file("toml"), bruit_chaos::Mode::Simulation).unwrap();
+    let read = bruit_plans::plan::Plan::load(&file("toml"), bruit_plans::plan::Mode::Simulation).unwrap();
     assert_eq!(read.schedule(verdict.seed), plan.faults.list);
     let page = std::fs::read_to_string(file("html")).unwrap();
     assert!(page.contains("acknowledged and lost") && page.contains(&verdict.findings[0].text));

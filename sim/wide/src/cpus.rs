@@ -3,8 +3,8 @@
 //! **Invariant:** that ends with the plan at the latest, so a backlog that stays is the nodes' fault.
 
 use anyhow::Result;
-use bruit_chaos::{Mode, Plan};
 use bruit_machine::dice::Dice;
+use bruit_plans::plan::{Mode, Plan};
 
 use crate::draft::{Draft, Fault};
 
@@ -38,7 +38,7 @@ fn fault(plan: &Plan, dice: &mut Dice) -> Fault {
 
 #[cfg(test)]
 mod tests {
-    use bruit_chaos::fault::Kind;
+    use bruit_plans::fault::Kind;
 
     use crate::{faults::Size, recipe::Recipe};
 

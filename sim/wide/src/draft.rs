@@ -6,7 +6,10 @@
 use std::fmt;
 
 use anyhow::Result;
-use bruit_chaos::{Mode, Plan, fault::Kind};
+use bruit_plans::{
+    fault::Kind,
+    plan::{Mode, Plan},
+};
 
 /// One line of a plan's `faults`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -180,7 +183,7 @@ mod tests {
             draft.add(part);
         }
         let faults = draft.plan(Mode::Simulation).unwrap().faults;
-        let lines = Vec::from_iter(faults.iter().map(bruit_chaos::Fault::line));
+        let lines = Vec::from_iter(faults.iter().map(bruit_plans::fault::Fault::line));
         assert_eq!(lines, ["1s kill n2 for 2s", "1s stall n1 for 2s"]);
     }
 }

@@ -7,8 +7,8 @@ mod lost_disk;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_chaos::fault::Kind;
 use bruit_machine::dice::Dice;
+use bruit_plans::fault::Kind;
 
 use crate::draft::Fault;
 

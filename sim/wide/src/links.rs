@@ -3,8 +3,8 @@
 //! **Invariant:** every line can carry twice the plan's load, so a backlog that stays is the nodes' fault.
 
 use anyhow::Result;
-use bruit_chaos::{Mode, Plan};
 use bruit_machine::dice::Dice;
+use bruit_plans::plan::{Mode, Plan};
 
 use crate::draft::Draft;
 

@@ -147,7 +147,7 @@ fn run(cli: &Cli) -> Result<bool> {
         return sweep::run(&cli.seeds, count, &recipe);
     }
     let plan = match &cli.file {
-        Some(path) => bruit_chaos::Plan::load(path, bruit_chaos::Mode::Simulation)?,
+        Some(path) => bruit_plans::plan::Plan::load(path, bruit_plans::plan::Mode::Simulation)?,
         None => recipe.plan(seed.unwrap_or(1))?,
     };
     let seed = seed.or(plan.seed).unwrap_or(1);

@@ -4,8 +4,8 @@ pub(crate) mod lost_disk;
 
 use std::path::Path;
 
-use bruit_chaos::fault::Kind;
 use bruit_machine::dice::Dice;
+use bruit_plans::fault::Kind;
 use clap::ValueEnum;
 
 use crate::{

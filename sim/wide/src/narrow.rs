@@ -7,8 +7,8 @@
 
 mod stories;
 
-use bruit_chaos::fault::Kind;
 use bruit_machine::dice::Dice;
+use bruit_plans::fault::Kind;
 
 use crate::draft::Draft;
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use bruit_chaos::Plan;
+use bruit_plans::plan::Plan;
 use bruit_policy::ARRANGEMENTS;
 
 /// Each in the order of the alphabet.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::Result;
-use bruit_chaos::{Plan, Report, fault::Kind};
+use bruit_plans::{fault::Kind, plan::Plan, report::Report};
 use bruit_simulate::command;
 use parking_lot::Mutex;
 use tracing::{Event, Level, Metadata, Subscriber, field::Field, subscriber::with_default};

@@ -7,8 +7,8 @@
 
 use std::ops::RangeInclusive;
 
-use bruit_chaos::{Mode, fault::Kind};
 use bruit_machine::dice::Dice;
+use bruit_plans::{fault::Kind, plan::Mode};
 
 use crate::draft::Draft;
 
@@ -194,7 +194,7 @@ impl PubSub {
 
 #[cfg(test)]
 mod tests {
-    use bruit_chaos::Plan;
+    use bruit_plans::plan::Plan;
 
     use super::*;
     use crate::{faults::Size, recipe::Recipe};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use bruit_chaos::{Mode, Plan};
+use bruit_plans::plan::{Mode, Plan};
 
 use crate::{
     buffers, clones, combined, cpus, damaged,

@@ -4,8 +4,8 @@
 //! or as the first of a tiny plan to go. So every loss without a named excuse is the nodes' fault.
 
 use anyhow::Result;
-use bruit_chaos::{Mode, fault::Kind};
 use bruit_machine::dice::Dice;
+use bruit_plans::{fault::Kind, plan::Mode};
 
 use crate::{
     draft::{Draft, Fault},

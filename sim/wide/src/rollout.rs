@@ -1,7 +1,7 @@
 //! Plans in which long jobs run while all nodes restart or retire in turn.
 
-use bruit_chaos::Mode;
 use bruit_machine::dice::Dice;
+use bruit_plans::plan::Mode;
 
 use crate::{draft::Draft, paths};
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bruit_chaos::{Plan, Report};
+use bruit_plans::{plan::Plan, report::Report};
 use bruit_simulate::command::{self, Effort};
 
 use crate::paths;
@@ -63,7 +63,7 @@ fn put_first(report: &mut Report, check: &str) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use bruit_chaos::Mode;
+    use bruit_plans::plan::Mode;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 //! A stall of a second goes unnoticed. After two or three the node is marked down, and a longer one reaches its failover.
 
 use anyhow::Result;
-use bruit_chaos::Mode;
 use bruit_machine::dice::Dice;
+use bruit_plans::plan::Mode;
 
 use crate::draft::Draft;
 
@@ -98,7 +98,7 @@ pub(crate) fn draw(seed: u64) -> Draft {
 
 #[cfg(test)]
 mod tests {
-    use bruit_chaos::fault::Kind;
+    use bruit_plans::fault::Kind;
 
     use crate::{
         faults::Size,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::Result;
-use bruit_chaos::Tally;
+use bruit_plans::excuse::Tally;
 use bruit_sweep::Seeds;
 
 use crate::{
@@ -168,7 +168,7 @@ impl Totals {
 
 #[cfg(test)]
 mod tests {
-    use bruit_chaos::Excuse;
+    use bruit_plans::excuse::Excuse;
 
     use super::*;
 

@@ -7,7 +7,10 @@ use std::{
     process::ExitCode,
 };
 
-use bruit_chaos::{Mode, Plan, Report};
+use bruit_plans::{
+    plan::{Mode, Plan},
+    report::Report,
+};
 use bruit_simulate::command;
 use libtest_mimic::{Arguments, Trial};
 use tracing::subscriber::with_default;

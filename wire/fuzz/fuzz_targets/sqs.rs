@@ -5,7 +5,7 @@
 #![allow(dead_code)]
 
 // The modules import `SqsId` and four header names from these large crates. This file supplies them instead.
-extern crate self as bruit_broker;
+extern crate self as bruit_policy;
 extern crate self as bruit_queues;
 
 #[path = "../../../node/api/sqs/src/checksum.rs"]

@@ -1,6 +1,6 @@
 //! What a buffering sidecar posts to a node, and what it gets back.
 
-pub use bruit_watch::watch::buffers::{Contents, PATH};
+use bruit_watch::watch::buffers::Contents;
 use serde::{Deserialize, Serialize};
 
 /// Most earlier runs in one report.

@@ -6,8 +6,8 @@ use axum::{
     body::Body,
     response::{IntoResponse, Response},
 };
-use bruit_broker::Refused;
 use bruit_cluster::ask::Missing;
+use bruit_journal::admission::Refused;
 use bruit_queues::{Error, messages::MessagesError};
 use bruit_wire::refusal::{CODE_HEADER, Code, FULL_HEADER, INDEX_HEADER, LIMIT_HEADER, Refusal};
 use http::{

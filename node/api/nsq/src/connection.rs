@@ -21,8 +21,9 @@ use std::{
 };
 
 use bruit_access::places::Place;
-use bruit_broker::{Broker, Client, Topic, Want, millis};
+use bruit_broker::{Broker, Topic, millis};
 use bruit_cluster::MeshHandle;
+use bruit_delivery::{client::Client, queue::delivery::Want};
 use bruit_env::{AlignedBuf, Conn, exit::Exit};
 use bruit_layers::Layered;
 use bruit_queues::{Pipeline, PublishRouter};

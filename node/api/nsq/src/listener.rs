@@ -6,7 +6,7 @@ use bruit_access::{
     gate::client_of,
     places::{Holder, Place, Places},
 };
-use bruit_broker::Client;
+use bruit_delivery::client::Client;
 use bruit_env::{Conn, Ends, Env, Listener, LogThrottle, exit::Exiting};
 use bruit_queues::PublishRouter;
 use tokio::{

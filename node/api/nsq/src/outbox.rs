@@ -7,8 +7,10 @@ use std::{
     task::{Context, Poll},
 };
 
-use bruit_broker::{Output, Refused, Settled, Ticket};
+use bruit_broker::{Settled, Ticket};
+use bruit_delivery::queue::Output;
 use bruit_homes::Forwarded;
+use bruit_journal::admission::Refused;
 use bruit_queues::Pending;
 use bruit_wire::nsq::{self, ClientError};
 use bytes::{Buf, Bytes};

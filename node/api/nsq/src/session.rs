@@ -3,8 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use bruit_access::{auth::Auth, gate::Gate};
-use bruit_broker::{Limits, Location, millis};
+use bruit_broker::{Limits, millis};
 use bruit_cluster::MeshHandle;
+use bruit_delivery::proximity::Location;
 use bruit_layers::TlsAcceptor;
 use bruit_wire::{
     compress::Compression,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::Response;
-use bruit_access::http_client::{HttpServer, escaped};
+use bruit_fetch::{HttpServer, escaped};
 use bruit_http::reply;
 use bruit_wire::{ChannelName, TopicName};
 use http::{Method, StatusCode, request::Parts};

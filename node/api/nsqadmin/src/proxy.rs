@@ -1,7 +1,7 @@
 //! Forwarding requests to a bruit node, and to another one when that fails.
 
 use axum::{body::Body, response::Response};
-use bruit_access::http_client::{HttpServer, TokenRule};
+use bruit_fetch::{HttpServer, TokenRule};
 use bruit_http::reply;
 use bytes::Bytes;
 use futures_util::future::join_all;

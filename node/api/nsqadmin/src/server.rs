@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bruit_access::gate::{self as access, Credentials, Gate};
-use bruit_config::Limits;
+use bruit_broker::Limits;
 use bruit_env::{Env, exit::Exiting};
 use bruit_http::{
     body::Bodies,

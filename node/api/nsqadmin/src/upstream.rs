@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_access::http_client::{Bounds, HttpClient, HttpServer, NSQ_MEDIA_TYPE, TokenWithheld, escaped};
+use bruit_fetch::{Bounds, HttpClient, HttpServer, NSQ_MEDIA_TYPE, TokenWithheld, escaped};
 use bruit_http::reply::HINT;
 use bruit_wire::Endpoint;
 use bytes::Bytes;

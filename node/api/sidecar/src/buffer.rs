@@ -32,13 +32,14 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, ERRORS, EVENTS};
+use bruit_broker::Broker;
 use bruit_client::nodes::Nodes;
 use bruit_env::{
     Env,
     exit::{self, Exit, Exiting},
 };
-pub use bruit_http::local::{Due, LocalNode};
+use bruit_http::local::LocalNode;
+use bruit_policy::{ERRORS, EVENTS};
 use bruit_wire::{ChannelName, TopicName};
 use parking_lot::Mutex;
 use tokio::{
@@ -250,7 +251,7 @@ impl Buffer {
     }
 
     /// The bounds on what applications may send.
-    pub(crate) fn limits(&self) -> &bruit_config::Limits {
+    pub(crate) fn limits(&self) -> &bruit_broker::Limits {
         &self.local.queues.node().config.limits
     }
 

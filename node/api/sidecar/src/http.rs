@@ -16,8 +16,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bruit_access::gate::Gate;
+use bruit_broker::Limits;
 use bruit_client::{nodes::Nodes, response};
-use bruit_config::{BRUIT_VERSION, Limits, NSQ_VERSION};
+use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use bruit_env::BoxFut;
 use bruit_http::{
     body::{Bodies, Received},

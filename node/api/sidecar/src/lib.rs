@@ -24,7 +24,6 @@ use bruit_env::{
     Env, Listener, WatchedFiles,
     exit::{self, Exit, Exiting},
 };
-pub use bruit_http::listen::{Address, ListenError, listen};
 use bruit_http::serve::{Prelude, serve};
 use bruit_push::{Pushes, Setup};
 use bruit_wire::trust::Trusted;

@@ -16,14 +16,15 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use bruit_broker::Backoff;
 use bruit_client::{Declared, Error, nodes::Nodes};
 use bruit_config::PushDeclaration;
+use bruit_delivery::queue::leases::Outcome;
 use bruit_env::{BoxFut, Env};
 use bruit_fetch::escaped;
 use bruit_gossip::NodeId;
 use bruit_http::{front::CLIENT_NAME, sidecar};
-use bruit_pull::{Leased, Outcome, Queue, Receipt, Settled};
+use bruit_policy::Backoff;
+use bruit_pull::{Leased, Queue, Receipt, Settled};
 use bruit_push::{Declare, LastDeletion, Pulled, Source, SourceError, Terms, Wanted};
 use bruit_wire::{
     ChannelName, MessageId, TopicName,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bruit_access::auth::lacks;
-use bruit_broker::Policies;
 use bruit_http::serve::has_tls;
+use bruit_policy::Policies;
 use bruit_queues::Reader;
 use bruit_wire::auth::{Grant, Scope};
 use http::request::Parts;

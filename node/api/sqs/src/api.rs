@@ -5,9 +5,9 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use bruit_broker::Refused;
 use bruit_env::exit::Exiting;
 use bruit_http::{front::Front, reply::ApiError};
+use bruit_journal::admission::Refused;
 use bruit_parts::NodeParts;
 use bruit_pull::{Leased, Queue, Receipt};
 use bruit_queues::Queues;

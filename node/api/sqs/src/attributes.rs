@@ -71,7 +71,7 @@ fn times_ms(api: &Api, name: &QueueName) -> [u64; 2] {
     let view = mesh.view();
     let own = view
         .policies_naming(name.topic())
-        .filter(|it| it.pattern == pattern && it.key != bruit_broker::SQS_HOME);
+        .filter(|it| it.pattern == pattern && it.key != bruit_policy::SQS_HOME);
     let set_ms = Vec::from_iter(own.map(|policy| policy.set_ms));
     // A crash right after CreateQueue leaves the channel without a time, but its policies were saved before.
     let made_ms = mesh.made_ms(&name.in_mesh());

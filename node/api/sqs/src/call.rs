@@ -6,7 +6,8 @@ use axum::{body::Body, response::Response};
 use bruit_cluster::ask::Missing;
 use bruit_env::BoxFut;
 use bruit_http::{body::Received, front::caller, reply::naming_late_nodes, serve::scheme, sidecar};
-use bruit_queues::{Author, Caller};
+use bruit_queues::Author;
+use bruit_watch::watch::callers::Caller;
 use bruit_wire::auth::Grant;
 use http::{
     HeaderName, HeaderValue, StatusCode,

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use bruit_broker::{Policy, named_topic};
 use bruit_cluster::{
     ask::Missing,
     policies::{Setting, Unset},
 };
+use bruit_policy::{Policy, named_topic};
 use bruit_queues::{Existence, QUEUE_POLICIES_MAX, Source};
 use bruit_wire::human::grouped;
 

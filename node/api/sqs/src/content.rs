@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bruit_broker::Gate;
+use bruit_policy::Gate;
 use bruit_wire::nsq::{Content, HeaderBlock, Headers};
 
 use crate::{
@@ -24,9 +24,9 @@ const DIGITS_MAX: usize = 38;
 
 /// Followed by an attribute's name: its type, unless that is `String`.
 const TYPE: &str = "aws.type.";
-pub(crate) const GROUP: &str = bruit_broker::SQS_GROUP;
+pub(crate) const GROUP: &str = bruit_policy::SQS_GROUP;
 /// The deduplication id, as the last word. Before it may stand the queue's last deletion, and the group within which it holds.
-pub(crate) const DEDUPE: &str = bruit_broker::SQS_DEDUPE;
+pub(crate) const DEDUPE: &str = bruit_policy::SQS_DEDUPE;
 pub(crate) const TRACE: &str = "aws.trace";
 pub(crate) const SENDER: &str = "aws.sender";
 /// Of a dead letter: the queue in which it died, its first id and time, and how often it was received.

@@ -3,8 +3,9 @@
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use bruit_cluster::ask::{INTERACTIVE, NORMAL};
+use bruit_delivery::queue::leases::Outcome;
 use bruit_http::reply::hinted;
-use bruit_pull::{Leased, Outcome};
+use bruit_pull::Leased;
 use bruit_queues::MOVED_MAX;
 use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};

@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
-use bruit_broker::{Charge, DEAD_ID, Gate, Policies};
+use bruit_broker::Charge;
+use bruit_delivery::queue::leases::Outcome;
 use bruit_env::BoxFut;
-use bruit_pull::{Leased, Outcome, Queue};
+use bruit_policy::{DEAD_ID, Gate, Policies};
+use bruit_pull::{Leased, Queue};
 use bruit_queues::Destination;
 use bruit_wire::nsq::MessageView;
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use bruit_broker::{Policies, Policy, dead_letter_channel};
 use bruit_cluster::{ask::Missing, policies::Unset};
+use bruit_delivery::dead_letters::dead_letter_channel;
 use bruit_gossip::{Member, Name};
+use bruit_policy::{Policies, Policy};
 use bruit_queues::{Action, Asker};
 use serde::Serialize;
 use serde_json::json;

@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bruit_cluster::ask::SCAN;
+use bruit_delivery::queue::leases::Outcome;
 use bruit_gossip::Member;
-use bruit_pull::{Fate, Outcome, PATIENCE, Receipt, Via};
+use bruit_pull::{Fate, PATIENCE, Receipt, Via};
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -4,10 +4,11 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bruit_access::places::Holder;
-use bruit_broker::Gate;
+use bruit_delivery::queue::leases::Outcome;
 use bruit_env::BoxFut;
 use bruit_http::guard::REVOKED;
-use bruit_pull::{Leased, Outcome, Pull, Receipt, Via};
+use bruit_policy::Gate;
+use bruit_pull::{Leased, Pull, Receipt, Via};
 use bruit_wire::nsq::MessageView;
 use bruit_wire::refusal::Code;
 use bytes::Bytes;
@@ -42,7 +43,7 @@ const BRIEF_LEASE: u32 = 10_000;
 struct Receive {
     api: Arc<Api>,
     writer: Writer,
-    caller: bruit_queues::Caller,
+    caller: bruit_watch::watch::callers::Caller,
     name: QueueName,
     holder: Holder,
     pull: Pull,

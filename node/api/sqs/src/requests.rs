@@ -46,7 +46,7 @@ pub(crate) struct SendRequest {
     pub(crate) message_system_attributes: Map<AttributeValue>,
     pub(crate) message_group_id: Option<String>,
     pub(crate) message_deduplication_id: Option<String>,
-    /// From a buffer, for a message that has no room for the attribute [`TIME`](bruit_broker::Dedupe::TIME).
+    /// From a buffer, for a message that has no room for the attribute [`TIME`](bruit_policy::Dedupe::TIME).
     pub(crate) bruit_time: Option<Number>,
 }
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use bruit_broker::Dedupe;
 use bruit_gossip::{Deletion, Name, View};
 use bruit_homes::Place;
 use bruit_http::{front::FORWARDED, reply::with_copies};
+use bruit_policy::Dedupe;
 use bruit_queues::{Accepted, SizeLimit};
 use bruit_wire::{nsq::HeaderBlock, refusal::Code};
 use http::{HeaderName, request::Parts};

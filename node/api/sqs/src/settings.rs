@@ -4,8 +4,8 @@
 
 use std::{fmt, ops::RangeInclusive};
 
-use bruit_broker::{Policies, Policy};
 use bruit_gossip::POLICY_MAX;
+use bruit_policy::{Policies, Policy};
 use serde::Deserialize;
 
 use crate::{

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use bruit_access::http_client::escaped;
-use bruit_broker::{Policies, Policy};
+use bruit_fetch::escaped;
 use bruit_gossip::POLICY_MAX;
+use bruit_policy::{Policies, Policy};
 use serde_json::json;
 
 use crate::{

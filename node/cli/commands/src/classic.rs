@@ -6,8 +6,8 @@ use std::{
     path::Path,
 };
 
+use bruit_http::listen::Address;
 use bruit_node::{Ready, Sockets};
-use bruit_rest::listen::Address;
 
 use super::settings::Persona;
 

@@ -7,5 +7,3 @@
 pub mod auth;
 pub mod gate;
 pub mod places;
-
-pub use bruit_fetch::{self as http_client, message_headers};

@@ -43,38 +43,6 @@ mod undo;
 mod unheard;
 mod worklist;
 
-pub use bruit_delivery::{
-    Signal,
-    client::{Client, ClientStats, Identity},
-    dead_letters::{
-        CHANNEL_NAME_MAX, Cause, DeadLetters, dead_letter_channel, dead_letter_name, is_dead_letter_channel,
-        source_channel,
-    },
-    latency::{Sketch, quantiles},
-    proximity::Location,
-    queue::{
-        Output, RequeueError,
-        delivery::Want,
-        dropped::DropPolicy,
-        flight::Flight,
-        leases::{Delivery, Found, Outcome},
-    },
-    wait_queue::WaitState,
-    window::{NotYours, Slot, Window},
-};
-pub use bruit_journal::{admission::Refused, matches, numbering::Numbering, ranges::RangeSet};
-pub use bruit_policy::{
-    AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, Dedupe, ERRORS, EVENTS,
-    Gate, Gates, HOME, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy, QUOTA, Rate, Reached,
-    Route, SQS_DEDUPE, SQS_GROUP, SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide, Trial, When, default_key,
-    glob_for, is_route, is_source, json_at, named_topic, plain_key, span,
-    standing::{Pauses, PolicyTrust, SlowStamps},
-};
-pub use bruit_policy::{
-    DECLARABLE, HomeRule, Implied, KEYS, Kind as PolicyKind, Trait as PolicyTrait, UNCLAIMED, UNUSED,
-    is_part_of, is_stricter, widened,
-};
-
 pub use self::{
     beginnings::Beginnings,
     changes::{ChangedNames, Changes},
@@ -126,4 +94,3 @@ pub use self::{
     turns::Turns,
     undo::Moment,
 };
-pub use bruit_delivery::queue::unanswered::Suspects;

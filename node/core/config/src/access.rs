@@ -1,8 +1,9 @@
 //! What follows from several settings together for who can get in.
 
 use bruit_access::gate::Credentials;
+use bruit_layers::ClientAuth;
 
-use crate::{ClientAuth, Config, Role};
+use crate::{Config, Role};
 
 impl Config {
     /// What the node's clients can show.
@@ -22,7 +23,7 @@ impl Config {
     pub fn refuses_other_hosts_by_default(&self) -> bool {
         // Without a certificate, nobody has ever got past the probes and lookups of such a node.
         let needs_certificate = self.credentials() == Credentials::Certificates
-            && self.tls.required == crate::TlsRequired::Everywhere;
+            && self.tls.required == bruit_layers::TlsRequired::Everywhere;
         let for_clients = [
             Some(self.tcp_address).filter(|_| self.role == Role::Node && self.sockets.tcp.is_none()),
             self.http_address.filter(|_| self.sockets.http.is_none()),

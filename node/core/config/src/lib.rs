@@ -13,12 +13,14 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::{auth::AuthConfig, http_client::Url};
-pub use bruit_broker::{LatencyConfig, Limits, Policy, ReplicationConfig, WhenAlone};
-pub use bruit_env::Reload;
+use bruit_access::auth::AuthConfig;
+use bruit_broker::{LatencyConfig, Limits, ReplicationConfig};
+use bruit_env::Reload;
+use bruit_fetch::Url;
 use bruit_gossip::{Profile, Secret};
-pub use bruit_journal::{Durability, DurabilityRule, JournalConfig};
-pub use bruit_layers::{ClientAuth, TlsConfig, TlsRequired, TlsVersion};
+use bruit_journal::JournalConfig;
+use bruit_layers::TlsConfig;
+use bruit_policy::Policy;
 use bruit_wire::{ChannelName, Endpoint};
 
 pub use self::{

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bruit_journal::ranges::RangeSet;
-use bruit_policy::DEAD_SUFFIX;
+use bruit_journal::{ranges::RangeSet, replay::DEAD_SUFFIX};
 use bruit_wire::{ChannelName, TopicName};
 use siphasher::sip::SipHasher13;
 

@@ -8,10 +8,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_journal::matches;
+use bruit_journal::{matches, replay::DEAD_SUFFIX};
 use bruit_wire::{ChannelName, nsq::Headers};
 
-use super::{DEAD_SUFFIX, ERRORS, EVENTS, Key, Policies, Value};
+use super::{ERRORS, EVENTS, Key, Policies, Value};
 
 /// The key of the policy.
 pub const HOME: &str = "home";

@@ -31,8 +31,7 @@ mod written;
 
 use std::{cmp::Reverse, sync::Arc};
 
-use bruit_journal::matches;
-pub use bruit_journal::replay::DEAD_SUFFIX;
+use bruit_journal::{matches, replay::DEAD_SUFFIX};
 use bruit_wire::SharedMap;
 
 use self::{

@@ -1,7 +1,9 @@
 //! Whether one value of a policy loses what another one keeps, and which value loses neither. Pure.
 
+use bruit_journal::replay::DEAD_SUFFIX;
+
 use super::{
-    DEAD_SUFFIX, Keep, Only, Policy, SIZES, TIME_MAX, TIMES, Value,
+    Keep, Only, Policy, SIZES, TIME_MAX, TIMES, Value,
     bounds::Then,
     deduplication,
     keyed::{EITHER, OR, alternatives},

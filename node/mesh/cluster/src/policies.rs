@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use bruit_broker::{Broker, Policy};
+use bruit_broker::Broker;
 use bruit_gossip::View;
+use bruit_policy::Policy;
 
 use crate::{
     changes::{late_drops, policies},

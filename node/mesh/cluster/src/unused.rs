@@ -19,8 +19,8 @@ mod uses;
 
 use std::sync::Arc;
 
-use bruit_broker::{Policies, named_topic};
 use bruit_gossip::{Input, Interest, Name, View};
+use bruit_policy::{Policies, named_topic};
 use parking_lot::Mutex;
 
 use self::{idleness::Idleness, quorum::Quorum, uses::Uses};

@@ -6,8 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use bruit_broker::{Clearance, Order, Search};
+use bruit_broker::Search;
 use bruit_gossip::{Home, NodeId};
+use bruit_policy::{Clearance, Order};
 use bruit_wire::TopicName;
 
 use crate::{

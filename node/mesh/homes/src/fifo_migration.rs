@@ -10,8 +10,8 @@
 
 use std::{collections::BTreeSet, fmt::Write, sync::Arc};
 
-use bruit_broker::{Policy, SQS_HOME};
 use bruit_gossip::{Home, HomeChange, NodeId, Term, View};
+use bruit_policy::{Policy, SQS_HOME};
 use bruit_wire::{ChannelName, TopicName};
 
 use crate::node::{Node, next_term};

@@ -14,9 +14,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::Refused;
 use bruit_cluster::framed::{Framed, Input, Output, frame_of};
 use bruit_gossip::NodeId;
+use bruit_journal::admission::Refused;
 use bruit_wire::{TopicName, peer::Purpose};
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! Lets a channel deliver a message of a later term once those of its key from earlier terms are finished, wherever they are.
 //!
 //! A channel's *gate* is a note in the catalogue, and says up to which term all keys may go. The home opens it. Until then, each
-//! node whose messages wait at the gate finds out by itself which keys may pass. That [`Clearance`](bruit_broker::Clearance) is
+//! node whose messages wait at the gate finds out by itself which keys may pass. That [`Clearance`](bruit_policy::Clearance) is
 //! only in its memory.
 //!
 //! Both ask again and again, in [rounds](round). The depths in the answers also count towards `max-depth`.
@@ -10,8 +10,9 @@ mod round;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_broker::{Channel, Policies};
+use bruit_broker::Channel;
 use bruit_gossip::{Home, HomeChange, View};
+use bruit_policy::Policies;
 use bruit_wire::{ChannelName, TopicName};
 use tokio::time::{sleep, timeout};
 
@@ -122,7 +123,8 @@ fn closed_channels(node: &Node, view: &View, policies: &Policies) -> Vec<Closed>
 
 fn waits(policies: &Policies, topic: &TopicName, channel: &ChannelName) -> bool {
     let (topic, name) = (topic.as_str(), channel.as_str());
-    let is_lasting = !channel.is_ephemeral() && !bruit_broker::is_dead_letter_channel(channel);
+    let is_lasting =
+        !channel.is_ephemeral() && !bruit_delivery::dead_letters::is_dead_letter_channel(channel);
     let looks_back =
         || policies.order(topic, name).is_some() || policies.bounds(topic, name).max_depth.is_some();
     is_lasting && policies.has_home(topic) && looks_back()

@@ -2,8 +2,11 @@
 
 use std::{borrow::Cow, collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
-use bruit_broker::{Admit, Charge, Dedupe, Gate, Numbered, Refused, Signal, Staging, Ticket};
+use bruit_broker::{Admit, Charge, Numbered, Staging, Ticket};
+use bruit_delivery::Signal;
 use bruit_gossip::{Deletion, Home, Name, NodeId, View};
+use bruit_journal::admission::Refused;
+use bruit_policy::{Dedupe, Gate};
 use bruit_wire::{
     TopicName,
     nsq::{Content, HeaderBlock, Headers},

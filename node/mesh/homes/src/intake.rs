@@ -2,8 +2,9 @@
 
 use std::{collections::VecDeque, future::poll_fn, io, sync::Arc, task::Poll, time::Duration};
 
-use bruit_broker::{Commits, Signal};
+use bruit_broker::Commits;
 use bruit_cluster::framed::{Framed, frame_of};
+use bruit_delivery::Signal;
 use bruit_gossip::NodeId;
 use bruit_wire::{TopicName, refusal::Code};
 use bytes::Bytes;

@@ -17,8 +17,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, Dedupe, Gate, HeldKeys, KeyAges, Topic, millis};
+use bruit_broker::{Broker, HeldKeys, KeyAges, Topic, millis};
 use bruit_gossip::{NodeId, View};
+use bruit_policy::{Dedupe, Gate};
 use bruit_replication::drain;
 use bruit_wire::{
     TopicName,

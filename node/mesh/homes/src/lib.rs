@@ -45,9 +45,11 @@ mod votes;
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::{Broker, Limits, Policy, Refused};
+use bruit_broker::{Broker, Limits};
 use bruit_cluster::{MeshHandle, framed::Framed};
 use bruit_env::{Env, exit::Exiting};
+use bruit_journal::admission::Refused;
+use bruit_policy::Policy;
 use bruit_replication::Replication;
 use bruit_wire::{ChannelName, TopicName, peer::Purpose};
 

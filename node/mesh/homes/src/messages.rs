@@ -20,8 +20,8 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::Clearance;
 use bruit_gossip::NodeId;
+use bruit_policy::Clearance;
 use bruit_wire::{ChannelName, TopicName, refusal::Refusal};
 use serde::{Deserialize, Serialize};
 
@@ -156,7 +156,7 @@ pub(crate) struct Keys {
     pub(crate) next: Option<(NodeId, u64)>,
     /// The node's wall clock, by which it has told the keys' ages.
     pub(crate) clock_ms: u64,
-    /// The [time](bruit_broker::Dedupe::TIME) of each key's message.
+    /// The [time](bruit_policy::Dedupe::TIME) of each key's message.
     pub(crate) times: Vec<Option<NonZeroU64>>,
 }
 

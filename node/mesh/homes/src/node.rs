@@ -118,7 +118,7 @@ impl Node {
     pub(crate) fn stamps_ahead_ms(&self) -> u64 {
         const JUDGED_AFTER_MS: u64 = 10_000;
         let jump_ms = self.broker.clock().set_forward_within(JUDGED_AFTER_MS);
-        self.clock_ahead_ms().max(if jump_ms > bruit_broker::Dedupe::CLOCK_TOLERANCE { jump_ms } else { 0 })
+        self.clock_ahead_ms().max(if jump_ms > bruit_policy::Dedupe::CLOCK_TOLERANCE { jump_ms } else { 0 })
     }
 
     pub(crate) fn is_leaving(&self) -> bool {

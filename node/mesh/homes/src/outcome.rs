@@ -5,7 +5,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use bruit_broker::Refused;
+use bruit_journal::admission::Refused;
 use tokio::sync::oneshot;
 
 use crate::messages::Stored;

@@ -14,8 +14,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use bruit_control::Extent;
 use bruit_gossip::{Home, HomeChange, NodeId, Term, View};
-use bruit_replication::Extent;
 use bruit_wire::TopicName;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -6,10 +6,10 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_access::http_client::{Bounds, NSQ_MEDIA_TYPE, escaped};
 use bruit_broker::Topic;
 use bruit_cluster::MeshHandle;
 use bruit_env::{Env, exit::Exiting};
+use bruit_fetch::{Bounds, NSQ_MEDIA_TYPE, escaped};
 use bruit_gossip::View;
 use bruit_wire::{ChannelName, Endpoint, TopicName};
 use bytes::Bytes;

@@ -13,11 +13,12 @@ mod registry;
 
 use std::sync::Arc;
 
-use bruit_broker::{Beginnings, Broker, Policies, Topic};
+use bruit_broker::{Beginnings, Broker, Topic};
 use bruit_cluster::{MeshHandle, pushed_channels, unused::takes_dead_letters};
 use bruit_config::{Config, NSQ_VERSION, Ports};
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Name, View};
+use bruit_policy::Policies;
 use bruit_wire::{ChannelName, TopicName, registration::Description};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};

@@ -5,9 +5,9 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use bruit_access::http_client::{HttpClient, HttpServer};
 use bruit_broker::Topic;
 use bruit_env::{Env, Rising};
+use bruit_fetch::{HttpClient, HttpServer};
 use bruit_layers::certificates::Trust;
 use bruit_wire::Endpoint;
 use parking_lot::Mutex;

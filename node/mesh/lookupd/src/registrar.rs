@@ -11,8 +11,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, is_dead_letter_channel};
+use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_env::{
     Backoff, Conn, Env,
     exit::{self, Exit},

@@ -23,7 +23,12 @@ use std::{
     },
 };
 
-use bruit_broker::{Client, Delivery, Output, Signal, Slot, Want};
+use bruit_delivery::{
+    Signal,
+    client::Client,
+    queue::{Output, delivery::Want, leases::Delivery},
+    window::Slot,
+};
 use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, MessageId, TopicName,

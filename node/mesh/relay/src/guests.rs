@@ -10,7 +10,8 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Channel, Client, Topic};
+use bruit_broker::{Channel, Topic};
+use bruit_delivery::client::Client;
 use bruit_gossip::{NodeId, View};
 use parking_lot::Mutex;
 use tokio::time::Instant;

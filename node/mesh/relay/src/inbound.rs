@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bruit_broker::{Flight, NotYours, Output, Slot, Suspects, Want};
+use bruit_delivery::{
+    queue::{Output, delivery::Want, flight::Flight, unanswered::Suspects},
+    window::{NotYours, Slot},
+};
 use bruit_wire::{
     MessageId, nsq,
     relay::{Ask, FINISH_MAX, GiveBack, InvalidRelay},

@@ -36,9 +36,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bruit_broker::{Broker, Limits, Location};
+use bruit_broker::{Broker, Limits};
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Relay};
+use bruit_delivery::proximity::Location;
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{NodeId, Peer, View, rank};
 use bruit_wire::{TopicKey, TopicName, peer::Purpose};

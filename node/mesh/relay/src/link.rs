@@ -13,8 +13,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Signal, millis};
+use bruit_broker::millis;
 use bruit_cluster::{BulkStream, RecvHalf, SendHalf, patience::Patience};
+use bruit_delivery::Signal;
 use bruit_gossip::NodeId;
 use bruit_wire::{
     peer::Purpose,

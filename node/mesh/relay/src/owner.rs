@@ -10,9 +10,11 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Channel, Consumed, LEASE_MAX, Output, SubscribeError, Topic, Want, millis};
+use bruit_broker::{Channel, Consumed, SubscribeError, Topic, millis};
 use bruit_cluster::{BulkStream, MeshLimit, RecvHalf, SendHalf};
+use bruit_delivery::queue::{Output, delivery::Want};
 use bruit_gossip::NodeId;
+use bruit_policy::LEASE_MAX;
 use bruit_wire::{
     ChannelName,
     relay::{Ask, FINISH_MAX, OPEN_MAX, Open, Tell},

@@ -15,8 +15,8 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::Client;
 use bruit_cluster::{MeshLimit, pacing::Delay};
+use bruit_delivery::client::Client;
 use bruit_env::Backoff;
 use bruit_gossip::{ChannelHash, Interest, NodeId, View, rank};
 use bruit_wire::{ChannelName, TopicName, invitation::Invitation};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use bruit_broker::ClientStats;
+use bruit_delivery::client::ClientStats;
 use bruit_gossip::{NodeId, View};
 use bruit_wire::{ChannelName, TopicName};
 use serde::{Serialize, Serializer};

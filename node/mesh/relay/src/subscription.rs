@@ -5,11 +5,15 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{
-    Channel, Client, Delivery, NotYours, Output, Refused, RequeueError, Slot, SubscribeError, Ticket, Topic,
-    WaitState, Want,
+use bruit_broker::{Channel, SubscribeError, Ticket, Topic};
+use bruit_delivery::{
+    client::Client,
+    queue::{Output, RequeueError, delivery::Want, leases::Delivery},
+    wait_queue::WaitState,
+    window::{NotYours, Slot},
 };
 use bruit_gossip::NodeId;
+use bruit_journal::admission::Refused;
 use bruit_wire::{ChannelName, MessageId, TopicName, relay::GiveBack};
 use tokio::time::Instant;
 

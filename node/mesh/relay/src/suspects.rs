@@ -6,7 +6,7 @@
 //!
 //! [`Tell`](bruit_wire::relay::Tell) reads this as `Later`.
 
-use bruit_broker::{Delivery, Output};
+use bruit_delivery::queue::{Output, leases::Delivery};
 use bruit_wire::{
     MessageId,
     nsq::{self, MessageView},

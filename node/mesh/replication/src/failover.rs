@@ -5,9 +5,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::Policies;
 use bruit_control::Left;
 use bruit_gossip::{NodeId, View};
+use bruit_policy::Policies;
 use bruit_wire::TopicKey;
 use tokio::time::{Instant, sleep};
 

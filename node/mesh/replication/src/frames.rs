@@ -2,9 +2,10 @@
 
 use std::{io, time::Duration};
 
-use bruit_broker::{Chunk, Refused, Scattered};
+use bruit_broker::{Chunk, Scattered};
 use bruit_cluster::{RecvHalf, SendHalf};
 use bruit_control::End;
+use bruit_journal::admission::Refused;
 use bruit_wire::{
     replication::{Frame, STOPPING},
     trunk::DATA_MAX,

@@ -8,11 +8,11 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, Chunk, Description, Inventory, Refused, ReplicaRecords, Ticket};
+use bruit_broker::{Broker, Chunk, Description, Inventory, ReplicaRecords, Ticket};
 use bruit_cluster::SendHalf;
 use bruit_control::{Progress, StreamId};
 use bruit_gossip::{Name, NodeId};
-use bruit_journal::ranges::RangeSet;
+use bruit_journal::{admission::Refused, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicKey, TopicName, replication::Frame};
 
 use super::{

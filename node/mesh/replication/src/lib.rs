@@ -59,8 +59,6 @@ use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-pub use bruit_control::Extent;
-
 use self::{clocks::AwakeClock, steering::State};
 pub use self::{
     handover::Handover,

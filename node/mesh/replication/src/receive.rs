@@ -14,11 +14,13 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Inventory, Refused, ReplicaRecords, Signal, Ticket};
+use bruit_broker::{Inventory, ReplicaRecords, Ticket};
 use bruit_cluster::{BulkStream, SendHalf};
 use bruit_control::{InboundId, Offer, Refusal};
+use bruit_delivery::Signal;
 use bruit_env::exit::{self, Exiting};
 use bruit_gossip::NodeId;
+use bruit_journal::admission::Refused;
 use bruit_wire::{
     TopicKey,
     replication::{Frame, STOPPING},

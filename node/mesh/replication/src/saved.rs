@@ -5,10 +5,10 @@
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc};
 
-use bruit_broker::Numbering;
 use bruit_config::Config;
 use bruit_env::Env;
 use bruit_gossip::{Identity, NodeId};
+use bruit_journal::numbering::Numbering;
 use tokio::sync::oneshot;
 
 use super::Replication;

@@ -6,13 +6,14 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Overdue, Policies, millis};
+use bruit_broker::{Overdue, millis};
 use bruit_cluster::Unmet;
 use bruit_control::{
     Action, Control, End, Facts, InboundId, Progress, ReleaseState, Share, Stream, StreamId, Time,
 };
 use bruit_env::exit::{self, Exit, Exiting};
 use bruit_gossip::{Name, NodeId, REMEMBERED, Storage, View};
+use bruit_policy::Policies;
 use tokio::{select, time::sleep};
 
 use super::{

@@ -10,13 +10,14 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, Throttle, millis};
+use bruit_broker::{Broker, millis};
 use bruit_cluster::{
     MeshHandle,
     framed::{Framed, frame_of},
 };
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{NodeId, View};
+use bruit_policy::Throttle;
 use bruit_wire::{ChannelName, TopicName, peer::Purpose};
 use parking_lot::Mutex;
 use tokio::{

@@ -2,9 +2,11 @@
 
 use std::{collections::VecDeque, future::poll_fn, io, sync::Arc, task::Poll, time::Duration};
 
-use bruit_broker::{Channel, Limit, Need, Share, Signal, Throttle};
+use bruit_broker::{Channel, Limit, Need, Share};
 use bruit_cluster::framed::{Framed, frame_of};
+use bruit_delivery::Signal;
 use bruit_gossip::NodeId;
+use bruit_policy::Throttle;
 use tokio::{
     select,
     time::{Instant, sleep, timeout},

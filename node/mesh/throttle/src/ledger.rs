@@ -20,8 +20,8 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use bruit_broker::{Rate, Throttle};
 use bruit_gossip::NodeId;
+use bruit_policy::{Rate, Throttle};
 
 use crate::messages::{Demand, Grant};
 

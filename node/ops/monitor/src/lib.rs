@@ -6,5 +6,3 @@ pub mod figures;
 pub mod health;
 pub mod json_parts;
 pub mod statsd;
-
-pub use bruit_watch::{events, watch};

@@ -6,8 +6,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bruit_broker::{Channel, ClientStats, JournalStats, Sketch, Topic, quantiles};
+use bruit_broker::{Channel, JournalStats, Topic};
 use bruit_cluster::MeshReport;
+use bruit_delivery::{
+    client::ClientStats,
+    latency::{Sketch, quantiles},
+};
 use bruit_gossip::NodeId;
 use bruit_journal::Durability;
 use bruit_relay::RelayReport;

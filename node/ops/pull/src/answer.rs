@@ -15,10 +15,10 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::escaped;
-use bruit_broker::{Delivery, Found, Outcome};
 use bruit_cluster::ask::{Missing, NORMAL, Request, Who};
+use bruit_delivery::queue::leases::{Delivery, Found, Outcome};
 use bruit_env::Backoff;
+use bruit_fetch::escaped;
 use bruit_gossip::{Member, NodeId, View};
 use bruit_wire::TopicKey;
 use serde::{Deserialize, Serialize};

@@ -11,7 +11,11 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Client, LEASE_MAX, Output, Want};
+use bruit_delivery::{
+    client::Client,
+    queue::{Output, delivery::Want, leases::Outcome},
+};
+use bruit_policy::LEASE_MAX;
 use bruit_relay::{Bookmark, Confirmation, Prospect, Subscription};
 use bruit_wire::{
     MessageId,
@@ -25,7 +29,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use crate::{Fate, Issuer, Leased, Outcome, Pull, receipt::Receipt};
+use crate::{Fate, Issuer, Leased, Pull, receipt::Receipt};
 
 /// Most messages in flight. Further pulls wait, as they do in Amazon SQS.
 const LEASES_MAX: u64 = 120_000;

@@ -13,7 +13,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, ERRORS, Refused, Topic};
+use bruit_broker::{Broker, Topic};
+use bruit_journal::admission::Refused;
+use bruit_policy::ERRORS;
 use bruit_wire::{MessageId, TopicName, nsq::MessageView};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -67,7 +69,8 @@ impl ErrorLog {
         let max = self.broker.policies().max_attempts(queue.topic.as_str(), queue.channel.as_str());
         let dies = rejects || (max.is_reached(receipt.attempts) && !max.drop);
         let failure = self.failure(queue, receipt.owners_id(), error);
-        if !dies || bruit_broker::dead_letter_channel(&queue.topic, &queue.channel).is_none() {
+        if !dies || bruit_delivery::dead_letters::dead_letter_channel(&queue.topic, &queue.channel).is_none()
+        {
             return self.remember(queue, failure);
         }
         self.write_later(&failure);

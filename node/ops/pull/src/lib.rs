@@ -21,18 +21,20 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, LEASE_MAX, Location, Refused, Ticket, millis};
+use bruit_broker::{Broker, Ticket, millis};
 use bruit_cluster::MeshHandle;
 use bruit_config::Config;
+use bruit_delivery::{proximity::Location, queue::leases::Outcome};
 use bruit_env::{BoxFut, Env, exit::Exiting};
 use bruit_gossip::NodeId;
+use bruit_journal::admission::Refused;
+use bruit_policy::LEASE_MAX;
 use bruit_relay::{Bookmark, NotSubscribed, Reach, Relays};
 use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::consumer::PullConsumer;
-pub use bruit_broker::Outcome;
 
 pub use self::{
     answer::{Answer, Answered, Fate, PATIENCE, Settled, Unreached},

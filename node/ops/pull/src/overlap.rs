@@ -5,9 +5,10 @@
 
 use std::{pin::pin, time::Duration};
 
+use bruit_delivery::queue::leases::Outcome;
 use tokio::{join, select, time::timeout};
 
-use crate::{Answer, Answered, Outcome, Pulls, Queue, Receipt, Via, consumer::Room};
+use crate::{Answer, Answered, Pulls, Queue, Receipt, Via, consumer::Room};
 
 /// How long messages may wait for acks that are slow. Their owners' timers run two seconds behind the leases.
 const HELD_MAX: Duration = Duration::from_millis(1_500);

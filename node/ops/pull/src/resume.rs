@@ -5,7 +5,7 @@
 
 use std::{fmt, str::FromStr, sync::Arc};
 
-use bruit_broker::Refused;
+use bruit_journal::admission::Refused;
 use bruit_relay::Bookmark;
 
 use crate::{PullError, Pulls, Queue, Via, consumer::PullConsumer};

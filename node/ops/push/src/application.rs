@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
-use bruit_access::http_client::{Bounds, HttpClient, Url};
 use bruit_config::PushTarget;
 use bruit_env::LogThrottle;
+use bruit_fetch::{Bounds, HttpClient, Url};
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use parking_lot::Mutex;

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_access::http_client::{Bounds, Connection, HttpClient, HttpServer, RequestError};
+use bruit_fetch::{Bounds, Connection, HttpClient, HttpServer, RequestError};
 use bytes::Bytes;
 use http::{Request, Response};
 use parking_lot::Mutex;

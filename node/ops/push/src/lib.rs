@@ -31,12 +31,13 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::HttpClient;
-use bruit_broker::{Broker, ERRORS, EVENTS};
+use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, PushTarget};
 use bruit_env::{Env, LogThrottle, Rising, exit::Exiting};
+use bruit_fetch::HttpClient;
 use bruit_journal::matches;
+use bruit_policy::{ERRORS, EVENTS};
 use bruit_pull::{Pulls, Queue};
 use bruit_wire::{ChannelName, TopicName, show_duration};
 use futures_util::future::join;

@@ -8,10 +8,12 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::{Bounds, RequestError};
-use bruit_broker::{Backoff, millis};
+use bruit_broker::millis;
+use bruit_delivery::queue::leases::Outcome;
 use bruit_env::{BoxFut, Rising};
-use bruit_pull::{Leased, Outcome, Queue, Receipt};
+use bruit_fetch::{Bounds, RequestError};
+use bruit_policy::Backoff;
+use bruit_pull::{Leased, Queue, Receipt};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! The request that carries a message. Pure.
 
-use bruit_access::message_headers;
 use bruit_config::PushTarget;
+use bruit_fetch::message_headers;
 use bruit_pull::Queue;
 use bruit_wire::nsq::MessageView;
 use bytes::Bytes;

@@ -2,12 +2,14 @@
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
-use bruit_broker::{Backoff, Broker};
+use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
 use bruit_config::PushDeclaration;
+use bruit_delivery::queue::leases::Outcome;
 use bruit_env::BoxFut;
 use bruit_gossip::Name;
-use bruit_pull::{Answer, Fate, Leased, Outcome, Pull, Pulls, Queue, Receipt, Via};
+use bruit_policy::Backoff;
+use bruit_pull::{Answer, Fate, Leased, Pull, Pulls, Queue, Receipt, Via};
 use bruit_wire::{ChannelName, TopicName};
 
 /// A lease is this much longer than its request may take, in ms, so that the answer still counts.

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bruit_access::http_client::RequestError;
+use bruit_fetch::RequestError;
 use bytes::Bytes;
 use http::{Response, StatusCode, header::RETRY_AFTER};
 

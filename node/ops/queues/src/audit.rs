@@ -2,9 +2,9 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use bruit_access::http_client::{Bounds, HttpClient, Url};
 use bruit_config::Config;
 use bruit_env::Env;
+use bruit_fetch::{Bounds, HttpClient, Url};
 use bruit_gossip::Name;
 use bruit_layers::certificates::{FlagFile, Trust};
 use bruit_pull::Queue;

@@ -9,12 +9,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_access::http_client::escaped;
 use bruit_broker::Topic;
 use bruit_cluster::{
     MeshHandle, Removal, Removed,
     ask::{Answers, At, Missing, NORMAL, Request, Who},
 };
+use bruit_fetch::escaped;
 use bruit_gossip::{Member, Name, Order, Verb, View};
 use bruit_parts::NodeParts;
 use bruit_wire::{ChannelName, TopicName};

@@ -6,8 +6,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::Refused;
 use bruit_cluster::ask::Missing;
+use bruit_journal::admission::Refused;
 use bruit_pull::{PATIENCE, Queue};
 use tokio::{
     sync::oneshot,

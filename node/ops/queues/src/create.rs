@@ -1,9 +1,9 @@
 //! Creating topics and channels. Each operation returns the live nodes that do not follow yet.
 
-use bruit_broker::Refused;
 use bruit_cluster::{Creation, MeshHandle, ask::Missing};
 use bruit_env::BoxFut;
 use bruit_gossip::Name;
+use bruit_journal::admission::Refused;
 use bruit_parts::NodeParts;
 use bruit_pull::Pulls;
 

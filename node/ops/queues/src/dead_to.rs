@@ -6,10 +6,12 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_broker::{Charge, DEAD_ID, DEAD_TO, ERRORS, Gate, Policies};
+use bruit_broker::Charge;
 use bruit_cluster::ask::{INTERACTIVE, Who};
+use bruit_delivery::queue::leases::Outcome;
 use bruit_env::BoxFut;
-use bruit_pull::{Leased, Outcome, Queue};
+use bruit_policy::{DEAD_ID, DEAD_TO, ERRORS, Gate, Policies};
+use bruit_pull::{Leased, Queue};
 use bruit_wire::{
     TopicName,
     nsq::{Content, HeaderBlock, Headers, MessageView},

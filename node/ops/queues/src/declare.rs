@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bruit_broker::{ARRANGEMENTS, Dedupe, default_key, plain_key};
 use bruit_cluster::{Creation, ask::Missing, defaults::Declaring, policies::Setting};
 use bruit_gossip::Name;
+use bruit_policy::{ARRANGEMENTS, Dedupe, default_key, plain_key};
 use serde::Serialize;
 
 use crate::{

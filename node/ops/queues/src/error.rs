@@ -1,7 +1,7 @@
 //! Why an operation fails. Each protocol has its own codes for these.
 
-use bruit_broker::Refused;
 use bruit_gossip::{PAUSES_MAX, POLICIES_MAX, POLICY_MAX};
+use bruit_journal::admission::Refused;
 use bruit_pull::{PullError, Unreached};
 use bruit_wire::human::grouped;
 

@@ -34,8 +34,6 @@ mod sums;
 mod survey;
 mod unused;
 
-pub use bruit_watch::watch::callers::Caller;
-
 pub use self::{
     answers::Answers,
     audit::{AuditLog, Author, VALUE_MAX},

@@ -5,9 +5,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bruit_broker::{Policies, dead_letter_channel};
+use bruit_delivery::{dead_letters::dead_letter_channel, queue::leases::Outcome};
 use bruit_env::{BoxFut, LogThrottle};
-use bruit_pull::{Answer, Leased, Outcome, Pull, PullError, Queue, Via};
+use bruit_policy::Policies;
+use bruit_pull::{Answer, Leased, Pull, PullError, Queue, Via};
 use tokio::time::{sleep, timeout};
 
 use crate::queues::Queues;

@@ -11,8 +11,8 @@ pub(crate) mod sifting;
 pub(crate) mod source;
 mod unattended;
 
-use bruit_broker::{HOME, Policy, plain_key};
 use bruit_cluster::{ask::Missing, defaults::Stored, policies::Setting};
+use bruit_policy::{HOME, Policy, plain_key};
 use bruit_wire::TopicName;
 
 use self::source::Source;

@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
-use bruit_broker::{Broker, Charge, Refused};
+use bruit_broker::{Broker, Charge};
 use bruit_env::BoxFut;
+use bruit_journal::admission::Refused;
 use bruit_wire::TopicName;
 use tokio::time::{Instant, timeout_at};
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bruit_access::places::Places;
-use bruit_broker::Refused;
 use bruit_env::LogThrottle;
 use bruit_gossip::Verb;
+use bruit_journal::admission::Refused;
 use bruit_parts::NodeParts;
 use tokio::sync::RwLock;
 

@@ -9,7 +9,8 @@
 //! **Invariant:** the answers go by the patterns of tokens and policies, and not by the channels that exist or that a node has heard of.
 
 use bruit_access::auth::lacks;
-use bruit_broker::{CHANNEL_NAME_MAX, Policies, Policy, dead_letter_name};
+use bruit_delivery::dead_letters::{CHANNEL_NAME_MAX, dead_letter_name};
+use bruit_policy::{Policies, Policy};
 use bruit_wire::auth::{DEAD_SUFFIX, Grant, Scope};
 
 /// A token, and the policies by which it is judged. A topic or channel may be a pattern with `*`. Errors say what the token lacks.

@@ -29,12 +29,13 @@ mod steps;
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::{
-    Admit, Broker, Charge, Limits, Numbered, Refused, Signal, Staging, TARGETS_MAX, Ticket, Topic,
-};
+use bruit_broker::{Admit, Broker, Charge, Limits, Numbered, Staging, Ticket, Topic};
 use bruit_cluster::MeshHandle;
+use bruit_delivery::Signal;
 use bruit_env::Env;
 use bruit_homes::{Batch, Forwarded, Homes, Mode, Place, Sequence, Stored};
+use bruit_journal::admission::Refused;
+use bruit_policy::TARGETS_MAX;
 use bruit_wire::{TopicName, nsq::Content};
 
 use self::{

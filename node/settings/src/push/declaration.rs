@@ -1,7 +1,7 @@
 //! The keys of `/declare` in a push entry: `max-attempts=3 only="json:/country = de,at"`. A value in quotes is a JSON string.
 
-use bruit_broker::{ARRANGEMENTS, DECLARABLE, Policy, PolicyKind, default_key};
 use bruit_config::{PushDeclaration, PushTarget};
+use bruit_policy::{ARRANGEMENTS, DECLARABLE, Kind as PolicyKind, Policy, default_key};
 use bruit_wire::TopicName;
 
 /// The policy `concurrency`. Under its own name, that is the limit of one node or sidecar.

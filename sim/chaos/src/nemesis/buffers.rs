@@ -7,6 +7,7 @@ use bruit_env::{
     Env,
     exit::{self, Exit, Exiting},
 };
+use bruit_plans::fault::{Access, Aim, Detail, Kind, Rate};
 use bruit_sidecar::{Sidecar, buffer::Buffer};
 use tokio::{
     select,
@@ -20,7 +21,6 @@ use crate::{
     buffered::{Buffered, Left},
     damage,
     drive::{Drive, Image},
-    fault::{Access, Aim, Detail, Kind, Rate},
     fault_proxy::FaultProxy,
     host::Host,
     plan::Producer,

@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use bruit_plans::fault::{Detail, Kind, Rate, Target};
 use tokio::{
     select,
     time::{Instant, sleep},
 };
 
 use super::{Nemesis, strike::Strike};
-use crate::{
-    fault::{Detail, Kind, Rate, Target},
-    host::Node,
-};
+use crate::host::Node;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 

@@ -3,6 +3,7 @@
 use std::io;
 
 use anyhow::{Context, Result};
+use bruit_plans::fault::{Detail, Fault, Kind, Part};
 use bruit_wire::human::counted;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
@@ -16,7 +17,6 @@ use super::{
 use crate::{
     binary, damage,
     drive::{Drive, Image, snapshot},
-    fault::{Detail, Fault, Kind, Part},
     host::Node,
 };
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use bruit_plans::fault::{Fault, Kind};
 use futures_util::future::try_join_all;
 use http::Method;
 use tokio::{
@@ -14,11 +15,7 @@ use super::{
     Nemesis,
     strike::{Skipped, Strike},
 };
-use crate::{
-    board::Addresses,
-    fault::{Fault, Kind},
-    host::Node,
-};
+use crate::{board::Addresses, host::Node};
 
 /// How often the node is asked what is left.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

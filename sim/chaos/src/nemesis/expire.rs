@@ -6,7 +6,11 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
+use bruit_plans::{
+    fault::{Fault, Kind},
+    json::{list, text},
+};
 use bruit_policy::{Policy, span};
 use futures_util::future::join_all;
 use http::Method;
@@ -19,8 +23,6 @@ use super::{
 };
 use crate::{
     board::{Addresses, Board},
-    fault::{Fault, Kind},
-    json::{list, text},
     observer::Observer,
     operations::PolicyChange,
 };

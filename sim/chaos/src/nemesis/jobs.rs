@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_env::exit::Exiting;
+use bruit_plans::fault::{Fault, Kind, Target};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -11,7 +12,6 @@ use super::{
     strike::{Skipped, Stage, Strike},
 };
 use crate::{
-    fault::{Fault, Kind, Target},
     ledger::{Delivered, Ledger},
     outside::{Redelivery, Sigterm, Via},
     plan::Intensity,

@@ -3,6 +3,7 @@
 use std::{mem, time::Duration};
 
 use anyhow::Result;
+use bruit_plans::fault::{Fault, Kind, Target};
 use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -11,7 +12,6 @@ use super::{
     strike::{Skipped, Strike},
 };
 use crate::{
-    fault::{Fault, Kind, Target},
     observer::Observer,
     outside::{Ending, Outside, Phase, Redelivery, Sigterm, Via},
     plan::topic_of,

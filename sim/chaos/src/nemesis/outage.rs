@@ -4,6 +4,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use bruit_env::exit::Exiting;
+use bruit_plans::fault::Kind;
 use futures_util::future::try_join_all;
 use http::Method;
 use tokio::{
@@ -19,7 +20,6 @@ use crate::{
     board::{Addresses, Board},
     drive::Image,
     evidence::Start,
-    fault::Kind,
     host::Node,
     ledger::Outage,
     observer::Observer,

@@ -1,14 +1,12 @@
 //! `set` and `declare`: change policies, and keep the record of what the client was told.
 
 use anyhow::Result;
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
+use bruit_plans::fault::{Fault, Queue};
 use bruit_policy::{Policy, plain_key};
 
 use super::{Nemesis, queues::Unreached};
-use crate::{
-    fault::{Fault, Queue},
-    operations::{Operation, Verb},
-};
+use crate::operations::{Operation, Verb};
 
 impl Nemesis {
     pub(super) async fn set(&self, step: &Fault, node: usize) -> Result<Unreached> {

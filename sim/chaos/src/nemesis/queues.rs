@@ -3,8 +3,12 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use bruit_access::http_client::escaped;
-use bruit_policy::DEAD_SUFFIX;
+use bruit_fetch::escaped;
+use bruit_journal::replay::DEAD_SUFFIX;
+use bruit_plans::{
+    fault::{Api, Fault, Kind, Queue},
+    json::{list, text},
+};
 use futures_util::future::join_all;
 use http::Method;
 use rand::seq::IndexedRandom;
@@ -18,8 +22,6 @@ use super::{
 use crate::{
     binary,
     evidence::Pause,
-    fault::{Api, Fault, Kind, Queue},
-    json::{list, text},
     leftovers,
     load::{self, Publisher},
     observer::Observer,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use bruit_plans::fault::{Fault, Kind};
 use bruit_wire::human::span;
 use futures_util::future::try_join_all;
 
@@ -10,11 +11,7 @@ use super::{
     Nemesis,
     strike::{Held, Skipped, Strike},
 };
-use crate::{
-    fault::{Fault, Kind},
-    host::Node,
-    ledger::Shutdown,
-};
+use crate::{host::Node, ledger::Shutdown};
 
 /// How long a host outlasts SIGTERM, as a pod does by default.
 const GRACE: Duration = Duration::from_secs(30);

@@ -2,6 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use bruit_plans::{
+    fault::{Fault, Kind},
+    json::{list, number, text},
+};
 use futures_util::future::join_all;
 use http::Method;
 use parking_lot::Mutex;
@@ -12,11 +16,7 @@ use super::{
     Nemesis,
     strike::{Held, Skipped, Strike},
 };
-use crate::{
-    audit::DAMAGE_FOUND_MS,
-    fault::{Fault, Kind},
-    json::{list, number, text},
-};
+use crate::audit::DAMAGE_FOUND_MS;
 
 /// The longest that a fault waits.
 const WAIT_MAX: Duration = Duration::from_secs(120);

@@ -4,6 +4,7 @@ use std::{fmt::Display, time::Duration};
 
 use anyhow::Result;
 use bruit_env::exit::Exiting;
+use bruit_plans::fault::{Detail, Fault, Kind, Target};
 use bruit_wire::human::counted;
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::{
@@ -13,13 +14,7 @@ use tokio::{
 };
 
 use super::Nemesis;
-use crate::{
-    board::Cut,
-    fault::{Detail, Fault, Kind, Target},
-    host::Node,
-    program::Program,
-    report::clock,
-};
+use crate::{board::Cut, host::Node, program::Program, report::clock};
 
 /// Every fault stays on the board for this long, so that those whom it hits see it.
 const MOMENT: Duration = Duration::from_millis(2);

@@ -1,10 +1,11 @@
 //! Ends the leases whose answers will never come, so that a run need not wait for them.
 
+use bruit_plans::fault::Queue;
 use http::Method;
 use tokio::time::timeout;
 
 use super::Observer;
-use crate::{fault::Queue, outside::Ending, plan::TIMEOUT};
+use crate::{outside::Ending, plan::TIMEOUT};
 
 impl Observer {
     /// One that no node takes ends by itself.

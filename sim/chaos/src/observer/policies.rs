@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use bruit_env::exit::Exiting;
+use bruit_plans::json::{list, text};
 use bruit_policy::{Policy, plain_key};
 use http::Method;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::{JOIN_TIMEOUT, Observer, POLL_INTERVAL};
-use crate::json::{list, text};
 
 impl Observer {
     /// Give the nodes time to agree on the policies that faults have changed, and record what they list then.

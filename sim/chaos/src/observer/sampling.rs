@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use bruit_plans::json::{list, number, text};
 use bruit_wire::human::{bytes, counted};
 use futures_util::future::join_all;
 use http::Method;
@@ -18,7 +19,6 @@ use crate::{
     audit::INTERVAL_MS,
     board::Addresses,
     evidence::{Takeover, Verdict},
-    json::{list, number, text},
     ledger::Ledger,
     plan::sample_ms,
 };

@@ -11,6 +11,10 @@ use std::{
 
 use anyhow::{Context, Result};
 use bruit_env::exit::Exiting;
+use bruit_plans::{
+    fault::Queue,
+    loss::{self, Loss, Reason},
+};
 use http::Method;
 use serde::Deserialize;
 use serde_json::Value;
@@ -19,10 +23,8 @@ use tokio::time::{Instant, sleep};
 use super::{Observer, POLL_INTERVAL, follow_ups::FollowUps};
 use crate::{
     audit::{misses_pub_sub, misses_replayed},
-    fault::Queue,
     ledger::{Backlog, Id},
     leftovers,
-    loss::{self, Loss, Reason},
 };
 
 /// How long after the faults a message that no node shows may still turn up.

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
+use bruit_plans::{
+    json::{list, number, text},
+    loss::unused,
+};
 use http::Method;
 use tokio::time::{sleep, timeout};
 
 use super::Observer;
-use crate::{
-    evidence::Deletion,
-    json::{list, number, text},
-    loss::unused,
-};
+use crate::evidence::Deletion;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 

@@ -2,15 +2,12 @@
 //!
 //! It shares no code with the node, so the two cannot be wrong in the same way.
 
+use bruit_plans::json::{list, text};
 use http::Request;
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 
-use crate::{
-    json::{list, text},
-    lost_ack::LostAck,
-    plan::SQS_CHANNEL,
-};
+use crate::{lost_ack::LostAck, plan::SQS_CHANNEL};
 
 /// Most parts of a parameter's name that are told apart.
 const DEPTH_MAX: usize = 8;

@@ -3,11 +3,12 @@
 //! The node gets that entry with a character that SQS forbids, and so stores only the others. The program is then told that
 //! the fault was not its own, so that it sends the entry again.
 
+use bruit_plans::json::text;
 use http::{HeaderMap, Request, Response, header::CONTENT_LENGTH};
 use serde_json::{Value, json};
 
 use super::call::{Call, field};
-use crate::{json::text, ledger::fingerprint, outside::PartialBatches};
+use crate::{ledger::fingerprint, outside::PartialBatches};
 
 /// More than one, since a job that is repeated for another reason makes up for its lost entry.
 const FAILURES_MAX: usize = 10;

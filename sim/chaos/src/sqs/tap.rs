@@ -3,6 +3,10 @@
 use std::sync::Arc;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bruit_plans::{
+    fault::Queue,
+    json::{list, text},
+};
 use bruit_policy::Policy;
 use bruit_wire::nsq::{Content, HeaderBlock, Headers, MessageView};
 use http::Response;
@@ -11,9 +15,7 @@ use serde_json::Value;
 use super::call::{self, Call, attributes, count};
 use crate::{
     attempts::{DedupeKey, FifoKeys},
-    fault::Queue,
     id::short_id,
-    json::{list, text},
     ledger::{Id, Ledger, Party, Publish, fingerprint},
     lost_ack::LostAck,
     operations::{Operation, PolicyChange, Verb},

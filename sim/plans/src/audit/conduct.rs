@@ -216,7 +216,7 @@ fn may_lack_majority(schedule: &Schedule<'_>, period: &Period) -> bool {
     };
     let (silent, well) =
         (keepers().filter(is_silent).count(), keepers().filter(|it| schedule.is_well(*it, period)).count());
-    let votes = |node| plan.config_of(node).copies.when_alone != bruit_config::WhenAlone::Accept;
+    let votes = |node| plan.config_of(node).copies.when_alone != bruit_broker::WhenAlone::Accept;
     silent >= well.max(1) && (0..plan.nodes.len()).any(votes)
 }
 

@@ -1,6 +1,6 @@
 //! Whether the user's program fails at messages that it should finish. This needs no log. Pure.
 
-use bruit_policy::DEAD_SUFFIX;
+use bruit_journal::replay::DEAD_SUFFIX;
 use bruit_wire::human::counted;
 
 use super::{

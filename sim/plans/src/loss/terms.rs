@@ -16,7 +16,8 @@ use std::{
     ops::RangeInclusive,
 };
 
-use bruit_policy::{DEAD_SUFFIX, Policy, span};
+use bruit_journal::replay::DEAD_SUFFIX;
+use bruit_policy::{Policy, span};
 
 use super::{
     lone_oks, stranded, unused,

@@ -2,7 +2,7 @@
 
 use std::iter::once;
 
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
 use bruit_policy::{Policies, Policy, plain_key};
 
 use super::Plan;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bruit_config::WhenAlone;
+use bruit_broker::WhenAlone;
 use bruit_policy::{HomeRule, Implied, Policies, Policy, plain_key};
 use bruit_wire::ChannelName;
 
@@ -62,7 +62,7 @@ impl Plan {
             return vec![false];
         }
         let all = Policies::new(policies.iter().cloned()).with_channels([(topic, channels)].into_iter());
-        let has_home = |config: &&bruit_config::ReplicationConfig| {
+        let has_home = |config: &&bruit_broker::ReplicationConfig| {
             let rule = HomeRule { implied, copies: config.copies, uncopied: config.uncopied.clone() };
             all.with_topics(std::iter::empty()).with_home_rule(Arc::new(rule)).has_home(topic)
         };

@@ -17,8 +17,8 @@ mod settings;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bruit_access::http_client::escaped;
 use bruit_config::{Config, Options};
+use bruit_fetch::escaped;
 use bruit_policy::{Policies, Policy, bounds::Bounds};
 use bruit_wire::show_duration;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use bruit_access::http_client::Url;
 use bruit_config::PushTarget;
+use bruit_fetch::Url;
 
 use super::{Consumer, Plan, Protocol};
 

@@ -7,8 +7,8 @@ mod own;
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path, time::Duration};
 
-use bruit_access::http_client::escaped;
-use bruit_config::Policy;
+use bruit_fetch::escaped;
+use bruit_policy::Policy;
 use bruit_settings::{SettingsError, text};
 use bruit_wire::{
     human::count,

@@ -5,12 +5,12 @@ use std::{
     path::PathBuf,
 };
 
-use bruit_chaos::fingerprint;
 use bruit_journal::{
     record::{Found, Record, Walk, stamp_of_first},
     segment::{FIRST_RECORD, FileKind, Front, SegmentHeader, kind_of},
 };
 use bruit_machine::disk::SimDisk;
+use bruit_plans::ledger::fingerprint;
 use bruit_wire::{
     TopicKey,
     nsq::{MessageView, message_frames},

@@ -1,7 +1,7 @@
 //! The mesh and the clients of a wide plan in which one disk is destroyed at any moment.
 
-use bruit_chaos::fault::Kind;
 use bruit_machine::dice::Dice;
+use bruit_plans::fault::Kind;
 
 use super::{Hosts, Mesh};
 use crate::{

@@ -1,4 +1,4 @@
-use bruit_chaos::Mode;
+use bruit_plans::plan::Mode;
 
 use super::*;
 use crate::recipe::Recipe;

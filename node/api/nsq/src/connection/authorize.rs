@@ -9,7 +9,8 @@ use std::{
 
 use bruit_access::auth::{self, Asker, Auth, Caller, Decision, Presence, Source, Undecided, Via};
 use bruit_access::{gate::Credentials, places::Holder};
-use bruit_broker::{Dedupe, Identity};
+use bruit_delivery::client::Identity;
+use bruit_policy::Dedupe;
 use bruit_wire::{
     auth::{Grant, Scope},
     nsq::{ClientError, Command, Content, Decoder, FrameType, HeaderBlock, Need},

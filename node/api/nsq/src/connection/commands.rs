@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Charge, MESSAGE_OVERHEAD, NotYours, Refused, RequeueError, Topic};
+use bruit_broker::{Charge, Topic};
+use bruit_delivery::{queue::RequeueError, window::NotYours};
+use bruit_journal::admission::Refused;
+use bruit_policy::MESSAGE_OVERHEAD;
 use bruit_queues::{Message, Pipeline, PublishKind};
 use bruit_relay::{NotSubscribed, Reach, Subscription};
 use bruit_wire::{

@@ -2,9 +2,9 @@
 
 use std::task::{Context, Poll};
 
-use bruit_broker::Refused;
 use bruit_env::BoxFut;
 use bruit_gossip::Name;
+use bruit_journal::admission::Refused;
 use bruit_wire::nsq::Command;
 
 use super::Connection;

@@ -17,8 +17,8 @@ use bruit_http::{
     query::Query,
     reply::{self, ApiError},
 };
-use bruit_queues::{Author, Caller, Queues, Reader, messages::Reach};
-use bruit_watch::watch::team::Team;
+use bruit_queues::{Author, Queues, Reader, messages::Reach};
+use bruit_watch::watch::{callers::Caller, team::Team};
 use bruit_wire::auth::{Grant, Scope};
 use http::{StatusCode, request::Parts};
 use parking_lot::Mutex;

@@ -10,8 +10,6 @@ use bruit_http::reply;
 use bruit_monitor::json_parts::list;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 
-pub(super) use bruit_monitor::json_parts::item;
-
 /// Size of a piece, bytes; the last item may exceed it. A document that fits into one piece is sent with its
 /// length.
 const PIECE: usize = 64 * 1024;
@@ -52,6 +50,7 @@ async fn next_piece(parts: &mut (impl Stream<Item = Vec<u8>> + Unpin)) -> Vec<u8
 
 #[cfg(test)]
 mod tests {
+    use bruit_monitor::json_parts::item;
     use http_body_util::BodyExt;
 
     use super::*;

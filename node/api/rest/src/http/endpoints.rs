@@ -2,12 +2,12 @@
 //!
 //! Whatever requires `Admin` is audited unless its row says otherwise. A test holds the manual's page `http` to this table.
 
-use bruit_broker::DECLARABLE;
 use bruit_http::{
     own::Own,
     reply,
     rights::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
 };
+use bruit_policy::DECLARABLE;
 use bruit_queues::Action;
 
 use super::{

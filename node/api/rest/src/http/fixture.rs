@@ -20,11 +20,11 @@ use bruit_env::{
     real,
 };
 use bruit_gossip::Identity;
-use bruit_monitor::watch::Watch;
 use bruit_parts::NodeParts;
 use bruit_pull::Pulls;
 use bruit_relay::Relays;
 use bruit_replication::Replication;
+use bruit_watch::watch::Watch;
 use http_body_util::BodyExt;
 use serde_json::Value;
 use tokio::{runtime::Handle, time::Instant};

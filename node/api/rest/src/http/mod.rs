@@ -35,7 +35,11 @@ use std::{
 };
 
 use bruit_config::Ports;
-use bruit_http::{front::Front, reply::ApiError};
+use bruit_http::{
+    extension::Extension,
+    front::Front,
+    reply::{self, ApiError},
+};
 use bruit_lookupd::Lookups;
 use bruit_parts::NodeParts;
 use bruit_queues::Queues;
@@ -45,30 +49,6 @@ use tokio::sync::oneshot;
 use self::{endpoints::app, handlers::options::LiveOptions};
 
 pub use self::{app::App, listeners::Listeners};
-pub use bruit_http::{
-    body::{Bodies, Received},
-    extension::Extension,
-    guard::Guard,
-    origin::Origins,
-    page::protect,
-    reply,
-    serve::{Prelude, Service, TakeShortcut, has_tls, scheme},
-};
-pub use bruit_queues::Changed;
-pub use bruit_queues::{
-    Affected, Report,
-    messages::{
-        change::Outcome,
-        errors::{ErrorGroup, ErrorGroups, error_kind, headline},
-        find::{ChannelStory, Found, State, Story},
-        message::{MESSAGES_MAX, Message},
-        peek::Messages,
-        read::Reading,
-        tail::Page,
-        target::Gone,
-    },
-};
-pub use bruit_queues::{Losses, Lost};
 // The answers that commands read.
 pub use self::handlers::{
     dismiss::Dismissed,

@@ -3,9 +3,9 @@
 //! A test holds the manual to the table, so each endpoint is described in one place. The manual also names the parameters of
 //! NSQ's endpoints, which the table lacks because they are not checked.
 
-use bruit_broker::KEYS;
 use bruit_config::BRUIT_VERSION;
 use bruit_http::rights::Right;
+use bruit_policy::KEYS;
 use serde_json::{Map, Value, json};
 
 use super::route::Route;

@@ -6,7 +6,7 @@
 //! NSQ's endpoints ignore what they do not know, as NSQ does, and have no table. Those that change queues make an exception
 //! for bruit's own words, with which a client expects less to happen.
 
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
 use bruit_http::query::{Query, decode, pairs, unescape};
 use strsim::damerau_levenshtein;
 

@@ -21,14 +21,15 @@ use std::{
 };
 
 use axum::{body::Body, extract::Request, response::Response};
-use bruit_access::{gate::client_of, message_headers::is_deliberate};
+use bruit_access::gate::client_of;
 use bruit_env::{Conn, exit::Exiting};
+use bruit_fetch::message_headers::is_deliberate;
 use bruit_http::{
     front::caller,
     serve::{BUFFER_MAX, IDLE_MAX, Peer, TakePeer},
     timeouts::{HALF_CLOSED_MAX, WRITE_STALL_MAX, outlasts_half_close},
 };
-use bruit_queues::Caller;
+use bruit_watch::watch::callers::Caller;
 use bruit_wire::TopicName;
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header::CONNECTION};

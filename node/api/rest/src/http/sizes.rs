@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use bruit_broker::{Charge, Policies, Refused, Route, When};
+use bruit_broker::Charge;
 use bruit_env::Ends;
+use bruit_journal::admission::Refused;
+use bruit_policy::{Policies, Route, When};
 use bruit_queues::{PublishKind, Publisher};
 use bruit_wire::{
     TopicName,

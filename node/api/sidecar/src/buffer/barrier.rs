@@ -2,12 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::{Conditions, Selector, Topic, is_source};
+use bruit_broker::{Selector, Topic};
 use bruit_fetch::escaped;
 use bruit_http::{
+    local::Due,
     query::Query,
     reply::{Answer, ApiError},
 };
+use bruit_policy::{Conditions, is_source};
 use bruit_wire::{TopicName, nsq::MessageView};
 use bytes::Bytes;
 use http::{Request, StatusCode, request::Parts};
@@ -18,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    Buffer, CHANNEL, Due,
+    Buffer, CHANNEL,
     batch::{SEND, TIME},
     stamp::Stamp,
 };

@@ -3,9 +3,10 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use bruit_broker::{Dedupe, Seen, millis};
+use bruit_broker::{Seen, millis};
 use bruit_fetch::escaped;
 use bruit_http::local::Due;
+use bruit_policy::Dedupe;
 use bruit_wire::{TopicName, nsq::MessageView};
 use bytes::Bytes;
 use http::{Request, header::CONTENT_TYPE};

@@ -8,9 +8,10 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use bruit_broker::{Channel, Refused, Ticket, Topic, millis};
+use bruit_broker::{Channel, Ticket, Topic, millis};
 use bruit_client::response::is_from_node;
 use bruit_http::front::{CLIENT_NAME, FORWARDED};
+use bruit_journal::admission::Refused;
 use bruit_pull::Queue;
 use bruit_wire::{TopicName, nsq::MessageView};
 use bytes::Bytes;

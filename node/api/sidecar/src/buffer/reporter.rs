@@ -5,7 +5,8 @@
 use std::{sync::Arc, time::Duration};
 
 use bruit_client::response::is_from_node;
-use bruit_http::buffer_report::{Accepted, Contents, PATH, REFUSAL_MAX, REPLACED_MAX, Report, Run};
+use bruit_http::buffer_report::{Accepted, REFUSAL_MAX, REPLACED_MAX, Report, Run};
+use bruit_watch::watch::buffers::{Contents, PATH};
 use bruit_wire::human::cut;
 use http::{Request, StatusCode, header::CONTENT_TYPE};
 use tokio::{

@@ -3,9 +3,10 @@
 use std::{fmt, fmt::Write, ops::Range, sync::Arc, time::Duration};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use bruit_broker::{Charge, Refused};
+use bruit_broker::Charge;
 use bruit_env::BoxFut;
 use bruit_http::local::{Due, MESSAGES_MAX};
+use bruit_journal::admission::Refused;
 use bruit_queues::SizeLimit;
 use bruit_wire::{
     TopicName,

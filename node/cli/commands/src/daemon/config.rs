@@ -7,7 +7,7 @@ use std::{
     process::ExitCode,
 };
 
-use bruit_access::http_client::without_secrets;
+use bruit_fetch::without_secrets;
 use bruit_node::Config;
 use clap::{Args, Subcommand, ValueEnum};
 

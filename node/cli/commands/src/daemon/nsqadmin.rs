@@ -3,8 +3,8 @@
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::{Context, bail};
-use bruit_access::http_client::{Bounds, Dialer, HttpClient, HttpServer};
 use bruit_env::{exit, real};
+use bruit_fetch::{Bounds, Dialer, HttpClient, HttpServer};
 use bruit_layers::certificates::{FlagFile, Trust};
 use bruit_nsqadmin::{Nsqadmin, Upstreams};
 use bruit_wire::{mistake::Mistake, parse_duration};

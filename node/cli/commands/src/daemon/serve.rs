@@ -11,10 +11,10 @@ use std::{
 
 use anyhow::Context;
 use bruit_env::{memory::MemoryDisk, real};
+use bruit_http::listen::Address;
 use bruit_journal::{Durability, JournalConfig, RecoveryReport};
 use bruit_layers::TlsRequired;
 use bruit_node::{MeshReady, Ready, Role, Sockets};
-use bruit_rest::listen::Address;
 use tokio::{
     runtime::{Builder, Runtime},
     signal::unix::SignalKind,

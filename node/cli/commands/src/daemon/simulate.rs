@@ -9,7 +9,11 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow};
-use bruit_chaos::{Mode, Plan, Report, annotations};
+use bruit_plans::{
+    plan::{Mode, Plan},
+    render::annotations,
+    report::Report,
+};
 use bruit_settings::SettingsError;
 use bruit_simulate::command::{self, Effort, Outcome};
 use bruit_tools::private;

@@ -9,13 +9,13 @@ use std::{
 };
 
 use anyhow::Context;
-use bruit_broker::EVENTS;
 use bruit_env::{ALIGNMENT, Open};
 use bruit_journal::{
     checkpoint::Checkpoint, checkpoint::CheckpointError, record::Found, record::Record, record::Walk,
     record::stamp_of_first, segment::FIRST_RECORD, segment::FORMATS, segment::FileKind, segment::Front,
     segment::SegmentHeader, segment::kind_of,
 };
+use bruit_policy::EVENTS;
 use bruit_tools::private;
 use bruit_wire::{TopicName, nsq::message_frame_len};
 use clap::{Args, Subcommand};

@@ -7,9 +7,8 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use bruit_access::http_client::{Bounds, HttpClient, HttpServer, RequestError};
-use bruit_fetch::{TokenRule, TokenWithheld, is_loopback};
-use bruit_rest::http::reply::HINT;
+use bruit_fetch::{Bounds, HttpClient, HttpServer, RequestError, TokenRule, TokenWithheld, is_loopback};
+use bruit_http::reply::HINT;
 use bruit_wire::{Endpoint, parse_duration, refusal::Code};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, header::AUTHORIZATION};
@@ -206,7 +205,7 @@ impl Http {
         let mut bounds = CHOSEN_BOUNDS.get().copied().unwrap_or(NODE_BOUNDS);
         if request.uri().path() == "/mesh/leave" {
             // The node first waits for running jobs, for as long as its `--stop-timeout` says.
-            bounds.answer = Duration::from_millis(bruit_broker::LEASE_MAX);
+            bounds.answer = Duration::from_millis(bruit_policy::LEASE_MAX);
         }
         let answer = self.ask(request, bounds).await?;
         let hint = answer.headers().get(HINT).and_then(|hint| hint.to_str().ok());

@@ -16,7 +16,6 @@ pub mod reload;
 pub(crate) mod show;
 mod token;
 
-pub use bruit_client::connection::{Connection, Received, Reply};
 use bruit_fetch::TokenRule;
 use bruit_wire::{
     Endpoint, InvalidEndpoint,

@@ -8,8 +8,8 @@ use std::{
 };
 
 use anyhow::{anyhow, bail};
-use bruit_access::http_client::HttpServer;
 use bruit_client::nodes::node_address as address;
+use bruit_fetch::HttpServer;
 use bruit_wire::Endpoint;
 use clap::Args;
 use parking_lot::Mutex;

@@ -5,7 +5,7 @@ use std::{
     str::FromStr,
 };
 
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
 use bruit_wire::{ChannelName, InvalidName, TopicName};
 
 /// A topic, or one of its channels: `orders` or `orders/billing`.

@@ -7,10 +7,10 @@ use std::{
     process::ExitCode,
 };
 
-use bruit_access::http_client::escaped;
 use bruit_cluster::ask::NodeName;
+use bruit_fetch::escaped;
 use bruit_gossip::NodeId;
-use bruit_rest::watch::rows::{ChannelRow, TopicRow};
+use bruit_watch::watch::rows::{ChannelRow, TopicRow};
 use bruit_wire::{
     ChannelName, TopicName,
     human::{counted, grouped},

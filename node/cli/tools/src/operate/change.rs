@@ -3,7 +3,7 @@
 use std::{fmt::Display, process::ExitCode};
 
 use bruit_cluster::ask::{At, Missing, NodeName};
-use bruit_rest::http::{Changed, Report};
+use bruit_queues::{Changed, Report};
 use bruit_wire::{ChannelName, TopicName, human::counted};
 use clap::{Args, ValueEnum};
 use serde_json::Value;

@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use bruit_access::http_client::escaped;
-use bruit_broker::{dead_letter_channel, is_dead_letter_channel, source_channel};
 use bruit_cluster::ask::Missing;
-use bruit_rest::{
-    http::{ErrorGroups, error_kind},
+use bruit_delivery::dead_letters::{dead_letter_channel, is_dead_letter_channel, source_channel};
+use bruit_fetch::escaped;
+use bruit_queues::messages::{
+    errors::{ErrorGroups, error_kind},
     selection::Selection,
 };
 use bruit_wire::{

@@ -9,8 +9,9 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use bruit_access::http_client::escaped;
-use bruit_broker::{ARRANGEMENTS, Policy, SQS_HOME, is_dead_letter_channel, is_route};
+use bruit_delivery::dead_letters::is_dead_letter_channel;
+use bruit_fetch::escaped;
+use bruit_policy::{ARRANGEMENTS, Policy, SQS_HOME, is_route};
 use bruit_wire::{ChannelName, TopicName, mistake::Mistake};
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -147,7 +148,7 @@ async fn change(http: &Http, mut wanted: Definitions, args: &ImportArgs) -> anyh
     let (mut now, mut queues) = current(http).await?;
     wanted.understand(&now).with_context(|| format!("{} cannot be imported", args.file.display()))?;
     // A file that does not mention the events must not prune them.
-    now.topics.retain(|name, _| name != bruit_broker::EVENTS || wanted.topics.contains_key(name));
+    now.topics.retain(|name, _| name != bruit_policy::EVENTS || wanted.topics.contains_key(name));
     let steps = route_order::without_gaps(steps(&now, &wanted, args.prune), &now, &wanted);
     if steps.is_empty() {
         table::print("the mesh has all of it already\n")?;

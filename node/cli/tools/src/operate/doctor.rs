@@ -3,16 +3,14 @@
 
 use std::process::ExitCode;
 
-use bruit_access::http_client::escaped;
-use bruit_broker::is_dead_letter_channel;
-use bruit_rest::{
-    http::Dismissed,
-    watch::{
-        findings::{Finding, Severity, State},
-        report::Sums,
-        rows::{ChannelRow, TopicRow},
-        snapshot::{NodeRow, Snapshot},
-    },
+use bruit_delivery::dead_letters::is_dead_letter_channel;
+use bruit_fetch::escaped;
+use bruit_rest::http::Dismissed;
+use bruit_watch::watch::{
+    findings::{Finding, Severity, State},
+    report::Sums,
+    rows::{ChannelRow, TopicRow},
+    snapshot::{NodeRow, Snapshot},
 };
 use bruit_wire::human::{count, counted, rate, span};
 use clap::Args;

@@ -3,11 +3,9 @@
 use std::process::ExitCode;
 
 use bruit_cluster::ask::Missing;
-use bruit_rest::{
-    events::event::{Event, Level},
-    http::Events,
-    selection::SelectionInput,
-};
+use bruit_queues::messages::selection::SelectionInput;
+use bruit_rest::http::Events;
+use bruit_watch::events::event::{Event, Level};
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 

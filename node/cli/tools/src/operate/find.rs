@@ -5,10 +5,11 @@ use std::{
     process::ExitCode,
 };
 
-use bruit_access::http_client::escaped;
-use bruit_rest::{
-    http::{ChannelStory, Found, Gone, State, Story},
+use bruit_fetch::escaped;
+use bruit_queues::messages::{
+    find::{ChannelStory, Found, State, Story},
     selection::{Selection, is_ambiguous, may_be_in_body},
+    target::Gone,
 };
 use bruit_wire::human::{counted, grouped};
 use clap::Args;
@@ -224,7 +225,7 @@ fn place(state: &State) -> String {
         }
         State::Dead { died, died_ms, error, .. } => {
             let why = match (error, died.as_deref()) {
-                (Some(error), _) => &bruit_rest::http::headline(error),
+                (Some(error), _) => &bruit_pull::headline(error),
                 (None, Some("requeued")) => {
                     "it failed; its error is not recorded, out of reach, or not open to your token"
                 }

@@ -5,11 +5,17 @@ pub(super) mod search;
 
 use std::{collections::BTreeSet, process::ExitCode};
 
-use bruit_access::http_client::escaped;
 use bruit_cluster::ask::At;
-use bruit_rest::{
-    http::{MESSAGES_MAX, Message, Messages, Outcome, Report, headline},
-    selection::{Selection, SelectionInput},
+use bruit_fetch::escaped;
+use bruit_pull::headline;
+use bruit_queues::{
+    Report,
+    messages::{
+        change::Outcome,
+        message::{MESSAGES_MAX, Message},
+        peek::Messages,
+        selection::{Selection, SelectionInput},
+    },
 };
 use bruit_wire::{
     TopicName,
@@ -206,7 +212,7 @@ impl SelectorArgs {
     pub(crate) fn input(&self) -> SelectionInput {
         let Self { from, to, id, contains, only } = self.clone();
         let joined = |parts: Vec<String>, between| (!parts.is_empty()).then(|| parts.join(between));
-        SelectionInput { from, to, id: joined(id, ","), contains, only: joined(only, bruit_broker::AND) }
+        SelectionInput { from, to, id: joined(id, ","), contains, only: joined(only, bruit_policy::AND) }
     }
 
     /// Read the selection for `peek`, where an empty id or text is harmless and ignored.

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, process::ExitCode, time::Duration};
 
-use bruit_access::http_client::escaped;
 use bruit_cluster::GOSSIP_PORT;
+use bruit_fetch::escaped;
 use bruit_wire::{Endpoint, InvalidEndpoint};
 use clap::Args;
 use serde_json::Value;

@@ -9,9 +9,9 @@ use std::{
 };
 
 use anyhow::Result;
-use bruit_access::http_client::escaped;
-use bruit_broker::{Policies, Policy};
+use bruit_fetch::escaped;
 use bruit_plans::json::{list, number, text};
+use bruit_policy::{Policies, Policy};
 use bruit_wire::human::span;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -97,7 +97,7 @@ pub(crate) async fn plan(
     let mut loads = Vec::new();
     for earlier in list(&before["topics"]) {
         let topic = text(&earlier["topic"]);
-        if channels.contains_key(topic) && topic != bruit_broker::EVENTS {
+        if channels.contains_key(topic) && topic != bruit_policy::EVENTS {
             let now =
                 http.json(&format!("/ui/data?range=1d&again=1&fresh=1&topic={}", escaped(topic))).await?;
             loads.extend(load(earlier, &now["topics"][0], began.elapsed()));

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use bruit_access::http_client::{HttpServer, escaped};
+use bruit_fetch::{HttpServer, escaped};
 use bruit_wire::{Endpoint, TopicName};
 use clap::Args;
 use serde_json::Value;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
 use bruit_wire::human::age;
 use clap::Args;
 use serde_json::Value;

@@ -3,10 +3,11 @@
 use std::{collections::BTreeMap, env, process::ExitCode};
 
 use anyhow::{anyhow, bail};
-use bruit_access::http_client::escaped;
-use bruit_broker::{KEYS, SQS_HOME, UNCLAIMED, UNUSED, is_route, plain_key};
 use bruit_cluster::ask::{At, Missing};
-use bruit_rest::http::{HomeRow, Losses, PolicyRow};
+use bruit_fetch::escaped;
+use bruit_policy::{KEYS, SQS_HOME, UNCLAIMED, UNUSED, is_route, plain_key};
+use bruit_queues::Losses;
+use bruit_rest::http::{HomeRow, PolicyRow};
 use bruit_wire::human::{counted, grouped};
 use clap::{Args, Subcommand};
 use serde_json::Value;

@@ -6,8 +6,8 @@
 use std::{env, fs, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
-use bruit_access::http_client::{Bounds, HttpClient, HttpServer};
 use bruit_env::real;
+use bruit_fetch::{Bounds, HttpClient, HttpServer};
 use bruit_layers::certificates::{FlagFile, Trust};
 use bruit_wire::{Endpoint, parse_duration};
 use bytes::Bytes;

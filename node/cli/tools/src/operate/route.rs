@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use bruit_access::{http_client::escaped, message_headers};
-use bruit_broker::AND;
+use bruit_fetch::{escaped, message_headers};
+use bruit_policy::AND;
 use bruit_rest::http::{Explained, ReachedRow, RouteRow, Routes};
 use bruit_wire::TopicName;
 use bytes::Bytes;

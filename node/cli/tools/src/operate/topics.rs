@@ -2,9 +2,9 @@
 
 use std::{cmp::Reverse, io::stdout, process::ExitCode};
 
-use bruit_broker::is_dead_letter_channel;
 use bruit_cluster::ask::At;
-use bruit_rest::watch::rows::{ChannelRow, Reason, TopicRow, Trouble, Wait};
+use bruit_delivery::dead_letters::is_dead_letter_channel;
+use bruit_watch::watch::rows::{ChannelRow, Reason, TopicRow, Trouble, Wait};
 use bruit_wire::{
     TopicName,
     human::{age, grouped},

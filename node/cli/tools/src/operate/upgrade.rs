@@ -7,11 +7,12 @@ use std::{
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use bruit_access::http_client::HttpServer;
-use bruit_broker::{ERRORS, EVENTS, HOME, Policies, Policy, ReplicationConfig, plain_key};
+use bruit_broker::ReplicationConfig;
+use bruit_fetch::HttpServer;
 use bruit_layers::TlsRequired;
-use bruit_rest::watch::rows::TopicRow;
+use bruit_policy::{ERRORS, EVENTS, HOME, Policies, Policy, plain_key};
 use bruit_settings::Settings;
+use bruit_watch::watch::rows::TopicRow;
 use bruit_wire::{
     Endpoint, TopicName,
     human::{grouped, span},
@@ -162,7 +163,7 @@ const fn is_near(count: u64, limit: u64) -> bool {
 fn keep_without_size(policy: &Policy) -> Option<String> {
     let Policy { pattern, value, .. } = policy;
     // The events were never evicted.
-    let is_age = plain_key(&policy.key) == "keep" && pattern != EVENTS && bruit_broker::span(value).is_some();
+    let is_age = plain_key(&policy.key) == "keep" && pattern != EVENTS && bruit_policy::span(value).is_some();
     is_age.then(|| {
         format!(
             "keep={value} of {pattern} has no size: a full disk will refuse publishes, and no longer drop that history; to \

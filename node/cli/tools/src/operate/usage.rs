@@ -2,9 +2,9 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, process::ExitCode};
 
-use bruit_access::http_client::escaped;
 use bruit_broker::QuotaUsage;
 use bruit_cluster::ask::At;
+use bruit_fetch::escaped;
 use bruit_rest::http::{DiskUsage, UsageRow};
 use bruit_wire::TopicName;
 use clap::Args;

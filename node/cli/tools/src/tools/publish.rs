@@ -15,6 +15,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
+use bruit_client::connection::{Connection, Reply};
 use bruit_wire::{
     TopicName,
     nsq::{self, Content, HeaderBlock},
@@ -29,8 +30,7 @@ use tokio::{select, sync::mpsc, time::Instant};
 use self::input::Input;
 use super::lines::{Chunk, Format, TooLong};
 use crate::client::{
-    self, Connection, Introduction, Options, Renewal, Reply, TcpAddress, headers::header_block,
-    node::NodeArgs,
+    self, Introduction, Options, Renewal, TcpAddress, headers::header_block, node::NodeArgs,
 };
 
 /// Most unacknowledged messages in flight.

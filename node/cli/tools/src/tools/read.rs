@@ -9,9 +9,10 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use bruit_access::http_client::escaped;
-use bruit_rest::{
-    http::{MESSAGES_MAX, Message, Reading},
+use bruit_fetch::escaped;
+use bruit_queues::messages::{
+    message::{MESSAGES_MAX, Message},
+    read::Reading,
     selection::SelectionInput,
 };
 use bruit_wire::TopicName;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::bail;
-use bruit_access::http_client::HttpServer;
+use bruit_fetch::HttpServer;
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, TopicName, parse_duration};
 use clap::Args;

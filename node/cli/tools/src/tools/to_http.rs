@@ -4,7 +4,7 @@ use std::{process::ExitCode, sync::Arc, time::Duration};
 
 use ::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header::CONTENT_TYPE};
 use anyhow::{Context, bail};
-use bruit_access::http_client::{Bounds, HttpServer, escaped};
+use bruit_fetch::{Bounds, HttpServer, escaped};
 use bruit_wire::{ChannelName, TopicName, parse_duration};
 use bytes::Bytes;
 use clap::Args;

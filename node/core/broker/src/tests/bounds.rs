@@ -2,8 +2,12 @@
 
 use std::sync::Arc;
 
+use bruit_delivery::dead_letters::Cause;
+use bruit_journal::admission::Refused;
+use bruit_policy::standing::PolicyTrust;
+
 use super::{Consumer, Fixture, dead::follow};
-use crate::{Cause, Charge, Limits, PolicyTrust, Refused, Selector, Topic};
+use crate::{Charge, Limits, Selector, Topic};
 
 const HOUR: u64 = 3_600_000;
 

@@ -13,8 +13,9 @@ use std::{
     time::Duration,
 };
 
+use bruit_delivery::Signal;
 use bruit_env::{AlignedBuf, BoxFut, DirEntry, DirLock, Disk, DiskFile, Env, Open, memory::MemoryDisk, real};
-use bruit_journal::JournalConfig;
+use bruit_journal::{JournalConfig, admission::Refused};
 use bytes::Bytes;
 use tokio::{
     runtime::Handle,
@@ -23,7 +24,7 @@ use tokio::{
 };
 
 use super::Fixture;
-use crate::{Charge, Limits, Refused, Signal, Ticket};
+use crate::{Charge, Limits, Ticket};
 
 /// How long a write takes.
 const WRITE: Duration = Duration::from_millis(5);

@@ -4,13 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use bruit_env::AlignedBuf;
 use bruit_journal::{NewRecord, Span};
+use bruit_policy::{Policies, Policy};
 
 use super::{
     Consumer, Fixture,
     damage::greeting,
     failover::{replicate, store},
 };
-use crate::{Chunk, Limits, Policies, Policy, Selector, Topic};
+use crate::{Chunk, Limits, Selector, Topic};
 
 pub(super) fn follow(node: &Fixture, policies: &[(&str, &str, &str)]) {
     let policy = |&(pattern, key, value): &(&str, &str, &str)| Policy {

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use bruit_delivery::wait_queue::WaitState;
+use bruit_delivery::{
+    Signal,
+    dead_letters::{DeadLetters, dead_letter_channel},
+    wait_queue::WaitState,
+};
 use bruit_env::AlignedBuf;
 use bruit_journal::{
     JournalConfig, NewRecord, known_replays::KnownReplays, ranges::RangeSet, record::Record,
@@ -10,10 +14,7 @@ use bruit_journal::{
 use bruit_wire::{ChannelName, TopicKey};
 
 use super::{Fixture, damage::greeting, dead::follow};
-use crate::{
-    CatchUp, Chunk, DeadLetters, Description, Limits, ReplicaRecords, Selector, Signal, Topic,
-    dead_letter_channel, tasks::reclaim,
-};
+use crate::{CatchUp, Chunk, Description, Limits, ReplicaRecords, Selector, Topic, tasks::reclaim};
 
 pub(super) const OWNER: u64 = 7;
 
@@ -384,7 +385,7 @@ async fn finished_messages_that_are_fetched_back_do_not_reach_a_channel_that_the
 async fn a_replica_counts_events_as_unfinished_only_once_they_have_a_channel() {
     let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
     replica.broker.reserve_events(true);
-    let topic = owner.topic(crate::EVENTS);
+    let topic = owner.topic(bruit_policy::EVENTS);
     let key = TopicKey::replica(OWNER, topic.name()).unwrap();
     owner.publish(&topic, &["not history yet"]).await;
     replicate(&owner, &topic, &replica, (1, 2)).await;

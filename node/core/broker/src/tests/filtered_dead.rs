@@ -1,6 +1,7 @@
 //! What a filter makes of failed messages in a node that is unsure, has heard from a replica, or gets a wrong receipt.
 
 use bruit_delivery::queue::leases::{Delivery, Outcome};
+use bruit_policy::standing::PolicyTrust;
 
 use super::{
     Fixture,
@@ -8,7 +9,7 @@ use super::{
     dead::follow,
     failover::{take_over, wait_for_depth},
 };
-use crate::{Limits, PolicyTrust};
+use crate::Limits;
 
 const ONLY: (&str, &str, &str) = ("t/c", "only", "body = wanted");
 const DEPTH: (&str, &str, &str) = ("t/c", "max-depth", "1 dead");

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_journal::{Run, Span};
+use bruit_journal::{Run, Span, numbering::Numbering, ranges::RangeSet};
 
 use super::{
     Fixture,
@@ -10,7 +10,7 @@ use super::{
     dead::follow,
     failover::{OWNER, replicate, store, wait_for_depth},
 };
-use crate::{Channel, Limits, Missed, Numbering, RangeSet, Selector, Topic};
+use crate::{Channel, Limits, Missed, Selector, Topic};
 
 /// Give a channel all messages from before its creation.
 async fn backdate(topic: &Topic, channel: &Arc<Channel>) {

@@ -2,8 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
+use bruit_delivery::{Signal, queue::RequeueError};
+
 use super::*;
-use crate::{RequeueError, Signal, SubscribeError};
+use crate::SubscribeError;
 
 const HOUR: Option<Duration> = Some(Duration::from_secs(3600));
 const SOON: Option<Duration> = Some(Duration::from_millis(1));
@@ -72,8 +74,8 @@ async fn a_message_is_not_put_back_for_later_while_too_many_are() {
 #[tokio::test]
 async fn a_backoff_without_room_delivers_at_once() {
     let node = Fixture::start(Limits { max_deferred: 1, ..Limits::default() }).await;
-    let policy = crate::Policy { pattern: "t/c".into(), key: "backoff".into(), value: "1h".into() };
-    node.broker.set_policies(crate::Policies::new([policy].into_iter()));
+    let policy = bruit_policy::Policy { pattern: "t/c".into(), key: "backoff".into(), value: "1h".into() };
+    node.broker.set_policies(bruit_policy::Policies::new([policy].into_iter()));
     let topic = node.topic("t");
     let reader = node.consumer(&topic, "c");
     node.publish(&topic, &["1", "2"]).await;

@@ -30,18 +30,21 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use bruit_delivery::{
+    client::Client,
+    queue::{Output, delivery::Want},
+};
 use bruit_env::{
     AlignedBuf, Env, Open,
     exit::{self, Exit},
     real,
 };
-use bruit_journal::JournalConfig;
+use bruit_journal::{JournalConfig, admission::Refused, numbering::Numbering};
 use bruit_wire::{ChannelName, MessageId, TopicName, nsq};
 use tokio::runtime::Handle;
 
 use crate::{
-    Broker, Channel, Client, LatencyConfig, Limits, Numbering, Opening, Output, Refused, ReplicationConfig,
-    Tasks, Topic, Want, shared::Shared,
+    Broker, Channel, LatencyConfig, Limits, Opening, ReplicationConfig, Tasks, Topic, shared::Shared,
 };
 
 struct Fixture {
@@ -86,7 +89,7 @@ impl Fixture {
         };
         let (exit, exiting) = exit::channel();
         let (broker, tasks, _) = Broker::open(opening, exiting).await.unwrap();
-        broker.set_policies(crate::Policies::default());
+        broker.set_policies(bruit_policy::Policies::default());
         Self { broker, exit, tasks, dir }
     }
 

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use bruit_delivery::window::NotYours;
 use bruit_journal::ranges::RangeSet;
 
 use super::Fixture;
-use crate::{Limits, NotYours, Topic};
+use crate::{Limits, Topic};
 
 fn set(ranges: &[(u64, u64)]) -> RangeSet {
     let mut set = RangeSet::default();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bruit_delivery::Signal;
 use bruit_env::AlignedBuf;
 use bruit_journal::{
     NewRecord, Op,
@@ -14,7 +15,7 @@ use super::{
     Fixture,
     failover::{store, take_over},
 };
-use crate::{CatchUp, Chunk, Limits, ReplicaRecords, Signal};
+use crate::{CatchUp, Chunk, Limits, ReplicaRecords};
 
 /// Describe a replica with these channels, of which each begins with the message of this number.
 fn described(name: &TopicKey, channels: &[(&str, u64)], number: u64) -> Chunk {

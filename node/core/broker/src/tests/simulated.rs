@@ -38,8 +38,8 @@ impl Fixture {
     }
 
     pub(super) fn follow(&self, pattern: &str, key: &str, value: &str) {
-        let policy = crate::Policy { pattern: pattern.into(), key: key.into(), value: value.into() };
-        self.broker.set_policies(crate::Policies::new([policy].into_iter()));
+        let policy = bruit_policy::Policy { pattern: pattern.into(), key: key.into(), value: value.into() };
+        self.broker.set_policies(bruit_policy::Policies::new([policy].into_iter()));
     }
 
     /// The topics `t0`, `t1` and so on, each with a channel `c`.

@@ -42,7 +42,7 @@ async fn what_a_policy_retains_stays_on_a_full_disk_until_the_policy_is_lowered(
         let (node, _) = Fixture::simulated(MIB, Some(32 * MIB)).await;
         node.follow("t0", key, value);
         // As in a mesh, more is retained just in case.
-        node.broker.await_channels(vec![crate::Keep::default()]);
+        node.broker.await_channels(vec![bruit_policy::Keep::default()]);
         let topics = node.topics(3);
         for topic in [&topics[..1], &topics[2..]] {
             node.interleave(topic, 0..400, SIZE).await.unwrap();
@@ -103,7 +103,7 @@ async fn the_history_of_another_node_gives_way_unless_this_one_serves_it() {
 #[tokio::test(start_paused = true)]
 async fn the_largest_spare_history_gives_way_and_a_small_one_stays() {
     let (node, _) = Fixture::simulated(MIB, Some(32 * MIB)).await;
-    node.broker.await_channels(vec![crate::Keep::default()]);
+    node.broker.await_channels(vec![bruit_policy::Keep::default()]);
     let topics = node.topics(2);
     for round in 0..150 {
         for (topic, each) in topics.chunks(1).zip([1, 20]) {
@@ -121,8 +121,8 @@ async fn the_largest_spare_history_gives_way_and_a_small_one_stays() {
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_keeps_the_last_finished_messages_while_a_member_is_out_of_reach() {
     let (node, _) = Fixture::simulated(MIB, Some(32 * MIB)).await;
-    node.broker.await_channels(vec![crate::Keep::default()]);
-    node.broker.note_out_of_reach([7].into(), crate::Keep::default());
+    node.broker.await_channels(vec![bruit_policy::Keep::default()]);
+    node.broker.note_out_of_reach([7].into(), bruit_policy::Keep::default());
     let topics = node.topics(2);
     node.interleave(&topics[..1], 0..20, SIZE).await.unwrap();
     node.expect(&topics[..1], 0..20, SIZE).await;
@@ -131,7 +131,7 @@ async fn a_full_disk_keeps_the_last_finished_messages_while_a_member_is_out_of_r
     sleep(Duration::from_secs(10)).await;
     assert_eq!(topics[0].stored(u64::MAX).count(), 20);
 
-    node.broker.note_out_of_reach([].into(), crate::Keep::default());
+    node.broker.note_out_of_reach([].into(), bruit_policy::Keep::default());
     sleep(Duration::from_secs(10)).await;
     assert!(topics[0].stored(u64::MAX).count() * SIZE as u64 <= MIB / 4);
 }
@@ -139,7 +139,7 @@ async fn a_full_disk_keeps_the_last_finished_messages_while_a_member_is_out_of_r
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_keeps_a_history_that_is_too_small_to_make_room() {
     let (node, _) = Fixture::simulated(MIB, Some(32 * MIB)).await;
-    node.broker.await_channels(vec![crate::Keep::default()]);
+    node.broker.await_channels(vec![bruit_policy::Keep::default()]);
     let topics = node.topics(2);
     node.interleave(&topics[..1], 0..5, SIZE).await.unwrap();
     node.expect(&topics[..1], 0..5, SIZE).await;
@@ -152,7 +152,7 @@ async fn a_full_disk_keeps_a_history_that_is_too_small_to_make_room() {
 #[tokio::test(start_paused = true)]
 async fn history_that_is_a_small_part_of_each_segment_gives_way_only_until_there_is_room() {
     let (node, disk) = Fixture::simulated(MIB / 4, None).await;
-    node.broker.await_channels(vec![crate::Keep::default()]);
+    node.broker.await_channels(vec![bruit_policy::Keep::default()]);
     let topics = node.topics(2);
     for round in 0..200 {
         node.interleave(&topics[..1], round..round + 1, SIZE).await.unwrap();

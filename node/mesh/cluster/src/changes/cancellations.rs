@@ -2,8 +2,8 @@
 //!
 //! The file has a SHA-256 hash, and then a list of [`Cancelled`] in postcard. Losing it can only deliver more.
 
-use bruit_broker::RangeSet;
 use bruit_gossip::NodeId;
+use bruit_journal::ranges::RangeSet;
 use bruit_wire::{TopicKey, TopicName};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};

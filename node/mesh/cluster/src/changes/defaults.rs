@@ -3,8 +3,8 @@
 //! A default that goes back to an earlier value may come from a rollback, or from an old instance that restarts during a deploy.
 //! Nothing tells the two apart, so it gets a value that loses the messages of neither version.
 
-use bruit_broker::{is_part_of, widened};
 use bruit_gossip::{Mesh, POLICY_MAX};
+use bruit_policy::{is_part_of, widened};
 
 use super::{
     Changes,

@@ -24,7 +24,8 @@ pub(crate) mod strangers;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_broker::{Topic, is_dead_letter_channel};
+use bruit_broker::Topic;
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_gossip::{Name, NodeId, Verb};
 use bruit_wire::{ChannelName, TopicName};
 

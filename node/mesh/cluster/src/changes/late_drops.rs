@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_broker::{DropPolicy, Moment, Policies, Policy, plain_key};
+use bruit_broker::Moment;
+use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_gossip::Name;
+use bruit_policy::{Policies, Policy, plain_key};
 use tokio::time::sleep;
 
 use super::{

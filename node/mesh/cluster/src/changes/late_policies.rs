@@ -5,8 +5,10 @@
 
 use std::{collections::BTreeMap, io};
 
-use bruit_broker::{DropPolicy, is_route, millis, plain_key};
+use bruit_broker::millis;
+use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_gossip::{Mesh, Now, Policy, View};
+use bruit_policy::{is_route, plain_key};
 use bruit_wire::{MeshMs, WallMs};
 use parking_lot::Mutex;
 

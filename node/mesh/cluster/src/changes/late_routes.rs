@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bruit_broker::{Policies, Policy, is_route, is_source};
+use bruit_policy::{Policies, Policy, is_route, is_source};
 use bruit_wire::WallMs;
 
 use super::{

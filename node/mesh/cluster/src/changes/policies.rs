@@ -6,12 +6,13 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{
-    Broker, Gates, HomeRule, Implied, Policies, Policy, glob_for, is_stricter, named_topic, plain_key,
-};
+use bruit_broker::Broker;
 use bruit_config::Config;
 use bruit_env::exit::Exiting;
 use bruit_gossip::{Mesh, Now, PolicyEdit, Step, View};
+use bruit_policy::{
+    Gates, HomeRule, Implied, Policies, Policy, glob_for, is_stricter, named_topic, plain_key,
+};
 use bruit_wire::{ChannelName, TopicName};
 use tokio::time::timeout;
 

@@ -17,8 +17,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Moment, Policies, Policy};
+use bruit_broker::Moment;
 use bruit_gossip::View;
+use bruit_policy::{Policies, Policy};
 use bruit_wire::{MeshMs, TopicName, WallMs};
 use serde::{Deserialize, Serialize};
 

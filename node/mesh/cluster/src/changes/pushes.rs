@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use bruit_broker::{ERRORS, EVENTS, is_dead_letter_channel, matches};
 use bruit_config::Config;
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_gossip::{PushPattern, View};
+use bruit_journal::matches;
+use bruit_policy::{ERRORS, EVENTS};
 use bruit_wire::{ChannelName, TopicName};
 
 /// The patterns in this node's settings whose channels are owed a topic's first message.

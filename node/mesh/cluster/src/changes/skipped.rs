@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bruit_broker::is_dead_letter_channel;
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_gossip::Name;
 
 use super::{Changes, barrier::commands::spread};

@@ -4,8 +4,9 @@
 
 use std::{collections::BTreeMap, mem::take, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use bruit_broker::{Keep, millis};
+use bruit_broker::millis;
 use bruit_gossip::{FORGET_AFTER_MAX, MemberState, NodeId, Now, REMEMBERED, Seniority, View};
+use bruit_policy::Keep;
 use bruit_wire::WallMs;
 
 use super::{

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use bruit_broker::{RangeSet, Refused, Topic};
+use bruit_broker::Topic;
 use bruit_gossip::{Input, Name, NodeId, Order, Seniority, Verb};
+use bruit_journal::{admission::Refused, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicName};
 
 use super::MeshHandle;

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_broker::{RangeSet, Topic};
+use bruit_broker::Topic;
 use bruit_gossip::{Excerpt, HomeChange, LogEnd, NodeId, Peer};
+use bruit_journal::ranges::RangeSet;
 use bruit_wire::{ChannelName, TopicName};
 
 use super::MeshHandle;

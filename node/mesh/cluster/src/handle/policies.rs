@@ -2,8 +2,8 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use bruit_broker::Policy;
 use bruit_gossip::PolicyEdit;
+use bruit_policy::Policy;
 
 use bruit_wire::TopicName;
 

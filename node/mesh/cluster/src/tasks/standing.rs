@@ -10,9 +10,10 @@ mod lease;
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
-use bruit_broker::{PolicyTrust, millis};
+use bruit_broker::millis;
 use bruit_env::exit::Exiting;
 use bruit_gossip::{MemberState, MeshTime, NodeId, Peer, REMEMBERED, View};
+use bruit_policy::standing::PolicyTrust;
 use bruit_wire::{MeshMs, peer::Purpose};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};

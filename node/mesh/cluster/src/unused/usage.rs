@@ -6,8 +6,10 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Refused, Topic, dead_letter_channel, is_dead_letter_channel};
+use bruit_broker::Topic;
+use bruit_delivery::dead_letters::{dead_letter_channel, is_dead_letter_channel};
 use bruit_gossip::{Member, Name, View};
+use bruit_journal::admission::Refused;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{

@@ -5,9 +5,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use bruit_broker::{Channel, Clearance, Order};
+use bruit_broker::Channel;
 use bruit_cluster::ask::NORMAL;
 use bruit_gossip::{HomeChange, NodeId, View};
+use bruit_policy::{Clearance, Order};
 use bruit_wire::TopicName;
 
 use super::{Closed, Subject, set_depth};

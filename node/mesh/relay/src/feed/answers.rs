@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use bruit_broker::{Client, NotYours};
+use bruit_delivery::{client::Client, window::NotYours};
 use bruit_wire::{MessageId, relay::GiveBack};
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@
 //! **Invariant:** capacity is kept for it only while some consumer is going to look there. Otherwise that capacity would lie idle
 //! beside the backlog of another owner.
 
-use bruit_broker::WaitState;
+use bruit_delivery::wait_queue::WaitState;
 
 use super::{FeedState, Link};
 

@@ -13,7 +13,7 @@ use std::{
     sync::atomic::Ordering::Relaxed,
 };
 
-use bruit_broker::Client;
+use bruit_delivery::client::Client;
 use bruit_gossip::NodeId;
 use bruit_wire::{
     MessageId,

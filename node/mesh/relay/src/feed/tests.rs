@@ -5,8 +5,10 @@ use std::{
     time::SystemTime,
 };
 
-use bruit_broker::NotYours;
-use bruit_delivery::wait_queue::{WaitQueue, WaitState};
+use bruit_delivery::{
+    wait_queue::{WaitQueue, WaitState},
+    window::NotYours,
+};
 use bruit_wire::{nsq, relay::Ask};
 use bytes::BytesMut;
 use proptest::prelude::*;

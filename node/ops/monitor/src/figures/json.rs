@@ -3,16 +3,18 @@
 //! nsqadmin and nsq_stat crash if a latency object is missing or a count is not an integer, so the shape is
 //! exactly nsqd's. bruit only adds keys, which every reader ignores.
 
-use bruit_broker::{ClientStats, JournalStats};
+use bruit_broker::JournalStats;
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
+use bruit_delivery::client::ClientStats;
 use bruit_gossip::NodeId;
+use bruit_parts::stats::Figures;
 use bruit_replication::ReplicationReport;
 use bruit_watch::watch::rows::{ChannelRow, Latency, TopicRow};
 use bruit_wire::compress::Compression;
 use futures_util::{Stream, stream};
 use serde::{Serialize, Serializer, ser::SerializeMap};
 
-use super::{Figures, GO_MEMORY, NodeFigures, durability_name, unix_seconds};
+use super::{GO_MEMORY, NodeFigures, durability_name, unix_seconds};
 use crate::json_parts::{filled, item};
 
 /// The parts of the answer, with the names of Go's memory figures if `memory` is set.

@@ -12,10 +12,6 @@ pub mod text;
 use std::time::SystemTime;
 
 use bruit_parts::stats::{NodeFigures, durability_name};
-pub use bruit_parts::{
-    NodeParts as Sources,
-    stats::{Figures, Wanted},
-};
 
 /// Figures that Go's runtime reports about its heap. Their values have no meaning here.
 pub(crate) const GO_MEMORY: [&str; 8] = [
@@ -44,10 +40,12 @@ pub(crate) fn latency_name(quantile: f64) -> String {
 mod example {
     use std::time::{Duration, UNIX_EPOCH};
 
-    use bruit_broker::{ChannelStats, ClientStats, JournalStats, TopicStats};
+    use bruit_broker::{ChannelStats, JournalStats, TopicStats};
     use bruit_cluster::MeshReport;
+    use bruit_delivery::client::ClientStats;
     use bruit_gossip::NodeId;
     use bruit_journal::Durability;
+    use bruit_parts::stats::Figures;
     use bruit_relay::{LinkReport, RelayReport};
     use bruit_replication::ReplicationReport;
     use bruit_wire::TopicName;

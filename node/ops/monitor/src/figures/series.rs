@@ -6,8 +6,8 @@
 
 use std::{fmt::Display, sync::Arc};
 
-use bruit_broker::Policies;
-use bruit_parts::NodeParts;
+use bruit_parts::{NodeParts, stats::Wanted};
+use bruit_policy::Policies;
 use bruit_watch::watch::{
     broadcast,
     rows::{ChannelRow, Latency, TopicRow, Trouble},
@@ -15,7 +15,6 @@ use bruit_watch::watch::{
 };
 
 use super::{
-    Wanted,
     exposition::{
         Exposition,
         Kind::{self, Counter, Gauge},

@@ -6,14 +6,15 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bruit_broker::ClientStats;
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
+use bruit_delivery::client::ClientStats;
+use bruit_parts::stats::Figures;
 use bruit_relay::LinkReport;
 use bruit_watch::watch::rows::{ChannelRow, Latency, TopicRow};
 use futures_util::{Stream, stream};
 use jiff::Timestamp;
 
-use super::{Figures, GO_MEMORY, NodeFigures, unix_seconds};
+use super::{GO_MEMORY, NodeFigures, unix_seconds};
 
 /// The parts of the answer, with the names of Go's memory figures if `memory` is set.
 pub fn render(

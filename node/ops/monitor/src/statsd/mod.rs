@@ -14,13 +14,13 @@ use std::{
 };
 
 use bruit_env::{Env, exit::Exiting};
-use bruit_parts::NodeParts;
+use bruit_parts::{NodeParts, stats::Wanted};
 use bruit_wire::Endpoint;
 use quinn::{AsyncUdpSocket, udp::Transmit};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::lines::Counters;
-use crate::figures::{Wanted, series::folded};
+use crate::figures::series::folded;
 
 /// The datagrams of a pass are spread over the interval minus this, so that a pass ends before the next.
 const REST: Duration = Duration::from_secs(1);

@@ -4,12 +4,13 @@ mod routed;
 
 use std::collections::BTreeMap;
 
-use bruit_access::http_client::escaped;
-use bruit_broker::{Delays, Picked, Selector, is_dead_letter_channel};
+use bruit_broker::{Delays, Picked, Selector};
 use bruit_cluster::{
     Creation,
     ask::{Answers, Request},
 };
+use bruit_delivery::dead_letters::is_dead_letter_channel;
+use bruit_fetch::escaped;
 use bruit_gossip::Name;
 use bruit_parts::NodeParts;
 use bruit_wire::ChannelName;

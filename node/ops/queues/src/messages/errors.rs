@@ -13,13 +13,14 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::escaped;
-use bruit_broker::{Cause, Channel, ERRORS, dead_letter_channel, source_channel};
+use bruit_broker::Channel;
 use bruit_cluster::ask::{Answers, INTERACTIVE, Missing, Request, SCAN, Who};
+use bruit_delivery::dead_letters::{Cause, dead_letter_channel, source_channel};
+use bruit_fetch::escaped;
 use bruit_gossip::NodeId;
 use bruit_parts::NodeParts;
-pub use bruit_pull::headline;
-use bruit_pull::{Failure, Queue};
+use bruit_policy::ERRORS;
+use bruit_pull::{Failure, Queue, headline};
 use bruit_wire::{ChannelName, MessageId};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! The filter of the live tail: conditions, a text to search for, or a comparison with a JSON field.
 
-use bruit_broker::{AND, Comparison, Conditions, Key};
+use bruit_policy::{AND, Comparison, Conditions, Key};
 use bruit_wire::nsq::Content;
 
 /// Most names on the way to a field.

@@ -13,11 +13,11 @@ mod story;
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use bruit_access::http_client::escaped;
-use bruit_broker::is_source;
 use bruit_cluster::ask::{Answers, At, Missing, Request, SCAN, Who};
+use bruit_fetch::escaped;
 use bruit_gossip::NodeId;
 use bruit_parts::NodeParts;
+use bruit_policy::is_source;
 use bruit_wire::{TopicName, auth::Grant};
 use serde::{Deserialize, Serialize};
 

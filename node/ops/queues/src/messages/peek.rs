@@ -1,9 +1,11 @@
 //! Shows the oldest messages of a selection. Nothing is consumed or created.
 
-use bruit_access::http_client::escaped;
-use bruit_broker::{Cause, MessageState, Policy, Selector, is_dead_letter_channel};
+use bruit_broker::{MessageState, Selector};
 use bruit_cluster::ask::{Answers, At, Missing, Request};
+use bruit_delivery::dead_letters::{Cause, is_dead_letter_channel};
+use bruit_fetch::escaped;
 use bruit_parts::NodeParts;
+use bruit_policy::Policy;
 use bruit_wire::MessageId;
 use serde::{Deserialize, Serialize};
 

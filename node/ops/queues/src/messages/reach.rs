@@ -2,8 +2,9 @@
 
 use std::{io, time::Duration};
 
-use bruit_broker::{Refused, Topic};
+use bruit_broker::Topic;
 use bruit_cluster::ask::{Answers, At, Missing, Request, Who};
+use bruit_journal::admission::Refused;
 use bruit_parts::NodeParts;
 
 use crate::error::Error;

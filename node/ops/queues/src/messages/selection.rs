@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use bruit_access::http_client::escaped;
-use bruit_broker::{AND, Comparison, Conditions};
+use bruit_fetch::escaped;
+use bruit_policy::{AND, Comparison, Conditions};
 use bruit_wire::MessageId;
 use jiff::tz::TimeZone;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bruit_access::http_client::escaped;
 use bruit_broker::{Topic, Turns};
 use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, Request, Who};
+use bruit_fetch::escaped;
 use bruit_gossip::NodeId;
 use bruit_parts::NodeParts;
 use bruit_wire::nsq::MessageView;

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use bruit_access::http_client::escaped;
-use bruit_broker::{Channel, Policies, Selector, Topic};
+use bruit_broker::{Channel, Selector, Topic};
 use bruit_cluster::{
     ask::{Answers, Request, SCAN, Who},
     policies,
 };
+use bruit_fetch::escaped;
 use bruit_gossip::NodeId;
 use bruit_parts::NodeParts;
+use bruit_policy::Policies;
 use bruit_wire::{ChannelName, MessageId, TopicName};
 use serde::{Deserialize, Serialize};
 

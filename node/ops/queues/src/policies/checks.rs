@@ -1,9 +1,9 @@
 //! Whether policies that can be read can also hold in this mesh, and whether it has room for them.
 
-use bruit_broker::{ARRANGEMENTS, Policy, SQS_HOME, STORE, default_key, plain_key};
 use bruit_cluster::policies::Setting;
 use bruit_gossip::{Deletion, Name, POLICIES_MAX, View};
 use bruit_homes::is_home_text;
+use bruit_policy::{ARRANGEMENTS, Policy, SQS_HOME, STORE, default_key, plain_key};
 
 use super::{notes::matching_topics, source::Source};
 use crate::{error::Error, queues::Queues};

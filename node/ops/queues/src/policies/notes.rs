@@ -1,10 +1,9 @@
 //! What a user should know about a policy, as sentences without a full stop. Pure.
 
-use bruit_broker::{
-    DEAD_TO, HOME, Policies, Policy, QUOTA, SQS_HOME, STORE, dead_letter_channel, glob_for, named_topic,
-};
 use bruit_cluster::policies;
+use bruit_delivery::dead_letters::dead_letter_channel;
 use bruit_gossip::View;
+use bruit_policy::{DEAD_TO, HOME, Policies, Policy, QUOTA, SQS_HOME, STORE, glob_for, named_topic};
 use bruit_wire::{
     TopicName,
     auth::{Grant, Scope},

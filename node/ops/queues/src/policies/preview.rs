@@ -2,16 +2,16 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_access::http_client::escaped;
-use bruit_broker::{
-    Broker, Loss, Policies, Policy, PolicyTrait, Sifted, Topic, Trial, UNUSED, is_route, is_source,
-    named_topic, plain_key,
-};
+use bruit_broker::{Broker, Loss, Sifted, Topic};
 use bruit_cluster::{
     ask::{At, INTERACTIVE, Missing, Request, SCAN, Who},
     policies::{self, Setting},
 };
+use bruit_fetch::escaped;
 use bruit_gossip::View;
+use bruit_policy::{
+    Policies, Policy, Trait as PolicyTrait, Trial, UNUSED, is_route, is_source, named_topic, plain_key,
+};
 use bruit_wire::{
     auth::{Grant, Scope},
     human::{counted, grouped},

@@ -1,6 +1,6 @@
 //! How a route bears on quotas and full channels, for warnings and for the rights of teams. Pure.
 
-use bruit_broker::{Policies, Policy, Route, is_route};
+use bruit_policy::{Policies, Policy, Route, is_route};
 use bruit_wire::TopicName;
 
 /// If the `policy` is a route: a quota of its target that does not cover all its sources.

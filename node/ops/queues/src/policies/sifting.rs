@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use bruit_broker::{Policies, Policy, Selector, Sifted, Topic, Trial, Whereabouts};
+use bruit_broker::{Selector, Sifted, Topic, Whereabouts};
+use bruit_policy::{Policies, Policy, Trial};
 use bruit_wire::nsq::{Content, MessageView};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -2,13 +2,15 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_broker::{Policies, Policy, Topic, UNCLAIMED, UNUSED, is_dead_letter_channel, plain_key};
+use bruit_broker::Topic;
 use bruit_cluster::{
     ask::{At, NodeName},
     unused::takes_dead_letters,
 };
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_gossip::{Name, NodeId, View};
 use bruit_parts::NodeParts;
+use bruit_policy::{Policies, Policy, UNCLAIMED, UNUSED, plain_key};
 use serde::{Deserialize, Serialize};
 
 use super::sifting::Lost;

@@ -11,7 +11,8 @@
 //! which have more headers than a client may send. A decoder takes the [limit](PublishRouter::size_limit) from here, to refuse a
 //! length before it allocates.
 
-use bruit_broker::{Admit, Broker, Charge, Refused};
+use bruit_broker::{Admit, Broker, Charge};
+use bruit_journal::admission::Refused;
 use bruit_wire::{TopicName, nsq::Content, refusal::Code};
 
 use super::PublishRouter;

@@ -21,9 +21,11 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Admit, Policies, Policy, RangeSet, Refused, Topic};
+use bruit_broker::{Admit, Topic};
 use bruit_cluster::LateRoutes;
 use bruit_env::LogThrottle;
+use bruit_journal::{admission::Refused, ranges::RangeSet};
+use bruit_policy::{Policies, Policy};
 use bruit_wire::{
     TopicName,
     nsq::{Content, MessageView},

@@ -1,6 +1,6 @@
 //! The headers that the router adds to messages.
 
-use bruit_broker::Gate;
+use bruit_policy::Gate;
 use bruit_wire::{
     TopicName,
     nsq::{Content, HeaderBlock},

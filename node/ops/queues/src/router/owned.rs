@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bruit_broker::MESSAGE_OVERHEAD;
+use bruit_policy::MESSAGE_OVERHEAD;
 use bruit_wire::nsq::{Content, Headers};
 
 use super::Message;

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use bruit_broker::{Admit, Broker, Charge, Policies, Reached, Refused, TARGETS_MAX, TooWide, millis};
+use bruit_broker::{Admit, Broker, Charge, millis};
 use bruit_cluster::MeshHandle;
 use bruit_homes::Mode;
+use bruit_journal::admission::Refused;
+use bruit_policy::{Policies, Reached, TARGETS_MAX, TooWide};
 use bruit_wire::{TopicName, human::grouped, refusal::Code};
 
 use super::{Destination, Message, PublishKind, PublishRouter};

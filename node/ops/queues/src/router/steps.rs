@@ -8,8 +8,9 @@
 
 use std::{iter, sync::Arc};
 
-use bruit_broker::{Admit, Refused};
+use bruit_broker::Admit;
 use bruit_homes::{Forwarded, Mode, Sequence, Stored};
+use bruit_journal::admission::Refused;
 use tokio::sync::watch;
 
 use super::{

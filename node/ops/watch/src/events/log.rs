@@ -8,11 +8,13 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, EVENTS, Refused, Topic};
+use bruit_broker::{Broker, Topic};
 use bruit_cluster::{MeshHandle, ask::NodeName};
 use bruit_config::{Config, Role};
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Member, NodeId};
+use bruit_journal::admission::Refused;
+use bruit_policy::EVENTS;
 use bruit_wire::{TopicName, nsq::MessageView};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};

@@ -10,7 +10,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{EVENTS, Topic, is_dead_letter_channel, millis, source_channel};
+use bruit_broker::{Topic, millis};
+use bruit_delivery::dead_letters::{is_dead_letter_channel, source_channel};
+use bruit_policy::EVENTS;
 use bruit_replication::ReplicationReport;
 use bruit_wire::TopicName;
 use tokio::time::Instant;

@@ -12,9 +12,11 @@ use std::{
     sync::Arc,
 };
 
-use bruit_broker::{Broker, LEASE_MAX};
+use bruit_broker::Broker;
+use bruit_delivery::queue::leases::Outcome;
 use bruit_gossip::NodeId;
-use bruit_pull::{Leased, Observer, Outcome, Queue, Receipt};
+use bruit_policy::LEASE_MAX;
+use bruit_pull::{Leased, Observer, Queue, Receipt};
 use parking_lot::Mutex;
 
 use super::{rows::ClientRow, worker_stats::WorkerStats};

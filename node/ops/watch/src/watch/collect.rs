@@ -2,7 +2,9 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::UNIX_EPOCH};
 
-use bruit_broker::{Channel, ClientStats, PolicyTrait, Topic, dead_letter_channel, millis};
+use bruit_broker::{Channel, Topic, millis};
+use bruit_delivery::{client::ClientStats, dead_letters::dead_letter_channel};
+use bruit_policy::Trait as PolicyTrait;
 use bruit_pull::Queue;
 use bruit_wire::{ChannelName, compress::Compression};
 

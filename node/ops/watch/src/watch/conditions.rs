@@ -14,8 +14,9 @@ mod secrets;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bruit_broker::{Policies, millis};
+use bruit_broker::millis;
 use bruit_config::Alarms;
+use bruit_policy::Policies;
 
 use super::{
     findings::{Condition, Finding, Severity, State},

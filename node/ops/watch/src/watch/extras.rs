@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_access::http_client::escaped;
-use bruit_broker::{Topic, is_dead_letter_channel};
+use bruit_broker::Topic;
+use bruit_delivery::dead_letters::is_dead_letter_channel;
+use bruit_fetch::escaped;
 use bruit_gossip::NodeId;
 use bruit_wire::ChannelName;
 use serde::{Deserialize, Serialize};

@@ -12,8 +12,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bruit_broker::millis;
-use bruit_gossip::{Capability, Leaver, LeftBehind, LeftSums, Member, NodeId, View};
-use bruit_wire::human::counted;
+use bruit_gossip::{Leaver, LeftBehind, LeftSums, Member, NodeId, View};
+use bruit_wire::{Capability, human::counted};
 use tokio::time::Instant;
 
 use super::{

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_broker::{Channel, ChannelStats, Topic, is_dead_letter_channel};
+use bruit_broker::{Channel, ChannelStats, Topic};
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_pull::Queue;
 use tokio::time::Instant;
 

@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
-use bruit_broker::EVENTS;
 use bruit_gossip::{Member, MemberState, NodeId, View};
+use bruit_policy::EVENTS;
 use bruit_wire::human::{counted, span};
 use tokio::time::Instant;
 

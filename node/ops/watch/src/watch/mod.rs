@@ -68,7 +68,6 @@ use bruit_env::{Env, LogThrottle, exit::Exiting};
 use bruit_gossip::NodeId;
 use bruit_push::Pushes;
 use bruit_relay::Relays;
-pub use bruit_replication::RESTORED;
 use bruit_replication::Replication;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout_at};

@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::escaped;
 use bruit_cluster::ask::{At, NORMAL, Request, Who};
+use bruit_fetch::escaped;
 use bruit_gossip::{Member, MemberState, NodeId, View};
 use bruit_replication::Owner;
 use bruit_wire::{TopicKey, TopicName};

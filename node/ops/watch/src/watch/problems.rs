@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use bruit_broker::dead_letter_channel;
+use bruit_delivery::dead_letters::dead_letter_channel;
 use bruit_wire::{ChannelName, human::span};
 use tokio::time::Instant;
 

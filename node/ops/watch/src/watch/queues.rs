@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Channel, Limit, Topic, is_dead_letter_channel, millis};
+use bruit_broker::{Channel, Limit, Topic, millis};
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 
 use super::{
     Watch,

@@ -3,10 +3,10 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
-use bruit_access::http_client::escaped;
 use bruit_broker::millis;
 use bruit_cluster::MeshLimit;
 use bruit_cluster::ask::Request;
+use bruit_fetch::escaped;
 use bruit_gossip::{NodeId, View};
 use bruit_push::TroubledPush;
 use bruit_replication::{Owner, ReplicationReport, placement::PlacementReport};

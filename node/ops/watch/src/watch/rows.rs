@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
-use bruit_broker::{ChannelStats, ClientStats, TopicStats};
+use bruit_broker::{ChannelStats, TopicStats};
 use bruit_cluster::ask::At;
+use bruit_delivery::client::ClientStats;
 use bruit_relay::LinkReport;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeSeq};
 

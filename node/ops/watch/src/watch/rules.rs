@@ -1,7 +1,9 @@
 //! What counts as wrong with a queue. The web UI, `bruit doctor`, `bruit channels` and `/metrics` have no rules of their own.
 
-use bruit_broker::{Policies, is_dead_letter_channel, millis};
+use bruit_broker::millis;
 use bruit_config::Alarms;
+use bruit_delivery::dead_letters::is_dead_letter_channel;
+use bruit_policy::Policies;
 
 use super::{
     broadcast::{self, is_broadcast},

@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::RangeSet;
 use bruit_gossip::{NodeId, Peer};
+use bruit_journal::ranges::RangeSet;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use bruit_access::http_client::escaped;
+use bruit_fetch::escaped;
 use bruit_wire::auth::Grant;
 
 use super::{

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, mem::take};
 
-use bruit_broker::{Policies, Policy};
 use bruit_config::Alarms;
+use bruit_policy::{Policies, Policy};
 
 use super::{
     findings::{Finding, Severity, State},

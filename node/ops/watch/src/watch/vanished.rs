@@ -10,9 +10,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{is_route, is_source};
 use bruit_cluster::ask::{NORMAL, Who};
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
+use bruit_policy::{is_route, is_source};
 use bruit_replication::Owner;
 use bruit_wire::{
     TopicName,

@@ -1,6 +1,6 @@
 //! How one worker does: what it finishes, what it fails, and how long it takes. Pure.
 
-use bruit_pull::Outcome;
+use bruit_delivery::queue::leases::Outcome;
 
 use super::rows::ClientRow;
 

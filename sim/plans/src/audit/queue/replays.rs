@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_policy::{DEAD_SUFFIX, span};
+use bruit_journal::replay::DEAD_SUFFIX;
+use bruit_policy::span;
 
 use super::TRANSIT_MS;
 use crate::{

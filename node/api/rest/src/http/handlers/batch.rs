@@ -1,6 +1,6 @@
 //! `/publish/batch`: many messages in one request, each with its own headers and time.
 
-use bruit_access::message_headers::{
+use bruit_fetch::message_headers::{
     batch::{self, Entry},
     is_deliberate,
 };

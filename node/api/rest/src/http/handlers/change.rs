@@ -3,10 +3,10 @@
 //! The reply says what was done where. If no other node is involved, it is empty, like nsqd's.
 
 use axum::response::Response;
-use bruit_broker::DECLARABLE;
 use bruit_cluster::ask::At;
 use bruit_gossip::Name;
 use bruit_http::reply::{self, Answer, TOPIC_NOT_FOUND, late_nodes};
+use bruit_policy::DECLARABLE;
 use bruit_queues::{Action, Asker, Changed, Report};
 use bruit_wire::TopicName;
 
@@ -33,7 +33,7 @@ pub(crate) async fn declare(call: Call) -> Answer {
     if let Some(channel) = &name.channel {
         let pattern = format!("{}/{channel}", name.topic);
         for (key, value) in &typed {
-            super::refusing::check(&call, &pattern, &bruit_broker::default_key(key), Some(value))?;
+            super::refusing::check(&call, &pattern, &bruit_policy::default_key(key), Some(value))?;
         }
     }
     let is_forced = query.flag("force", false);

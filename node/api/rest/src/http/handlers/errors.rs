@@ -1,6 +1,6 @@
 //! `/messages/errors`: why dead letters died and why messages are retried, in the words of their applications.
 
-use bruit_broker::is_dead_letter_channel;
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_http::reply::{self, Answer};
 use bruit_queues::messages::errors;
 

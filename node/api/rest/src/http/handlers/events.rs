@@ -1,8 +1,8 @@
 //! `/events`: what happened in the mesh.
 
-use bruit_broker::EVENTS;
 use bruit_cluster::ask::{Answers, Missing, SCAN, Who};
 use bruit_http::reply::{self, Answer, ApiError};
+use bruit_policy::EVENTS;
 use bruit_watch::{
     events::event::{Event, newest},
     watch::team::Team,

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use bruit_broker::Conditions;
 use bruit_http::reply::{self, Answer, ApiError};
+use bruit_policy::Conditions;
 use bruit_queues::messages::{
     find::{Cursor, Find, OR_CONTAINS, OR_ONLY, Story, locate, search_here},
     selection::{Selection, is_ambiguous, may_be_in_body},

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use axum::response::IntoResponse;
-use bruit_broker::{Backoff, LEASE_MAX, millis};
+use bruit_broker::millis;
+use bruit_delivery::queue::leases::Outcome;
 use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
-use bruit_pull::{Fate, Outcome, Queue, Receipt, Settled, Via};
+use bruit_policy::{Backoff, LEASE_MAX};
+use bruit_pull::{Fate, Queue, Receipt, Settled, Via};
 use bruit_queues::Error;
 use bruit_wire::refusal::Code;
 

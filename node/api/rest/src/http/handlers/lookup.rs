@@ -3,20 +3,18 @@
 use std::collections::BTreeSet;
 
 use axum::response::Response;
-use bruit_broker::is_dead_letter_channel;
 use bruit_config::{NSQ_VERSION, Relay, Sockets};
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_gossip::{About, Member};
 use bruit_http::reply::{self, Answer, TOPIC_NOT_FOUND};
 use bruit_lookupd::{FOR_A_NODE, known_channels};
+use bruit_monitor::json_parts::item;
 use bruit_wire::{ChannelName, TopicName};
 use http::StatusCode;
 use serde::Serialize;
 
 use super::directory::{Asker, Directory};
-use crate::http::{
-    call::Call,
-    document::{document, item},
-};
+use crate::http::{call::Call, document::document};
 
 /// `GET /lookup?topic=&relay=`: the channels, and the nodes to connect to. A known topic that no node holds has no
 /// producers; an unknown topic is not found. `relay=false` is for a client to which one node cannot stand in for another.

@@ -10,6 +10,7 @@ use bruit_cluster::{
 };
 use bruit_gossip::{About, Member, MemberState, NodeId};
 use bruit_http::reply::{self, Answer, ApiError};
+use bruit_monitor::json_parts::item;
 use bruit_relay::RelayReport;
 use bruit_replication::{ReplicationReport, drain, placement::PlacementReport};
 use bruit_wire::{ChannelName, Endpoint, TopicName};
@@ -17,10 +18,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use super::{directory::Directory, host_channels::HostChannels};
-use crate::http::{
-    call::Call,
-    document::{document, item},
-};
+use crate::http::{call::Call, document::document};
 
 /// `GET /mesh/members`: all current nodes, and former ones for as long as they are remembered.
 pub(crate) async fn members(Call { state, .. }: Call) -> Response {

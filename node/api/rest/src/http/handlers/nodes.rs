@@ -8,13 +8,11 @@ use std::{
 use axum::response::Response;
 use bruit_gossip::{About, Member, MemberState, NodeId};
 use bruit_http::reply::{self, Answer};
+use bruit_monitor::json_parts::item;
 use bruit_wire::{TopicName, lookup};
 
 use super::directory::{Directory, version};
-use crate::http::{
-    call::Call,
-    document::{document, item},
-};
+use crate::http::{call::Call, document::document};
 
 /// `GET /nodes`: every live node, with its topics.
 pub(crate) async fn nodes(call: Call) -> Response {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use bruit_broker::{DEAD_TO, KEYS, Policies, Policy, QUOTA, Route, default_key, is_route, plain_key};
 use bruit_cluster::{
     ask::NodeName,
     policies::{self, Setting},
 };
 use bruit_gossip::{Term, View};
 use bruit_http::reply::{self, Answer, ApiError};
+use bruit_policy::{DEAD_TO, KEYS, Policies, Policy, QUOTA, Route, default_key, is_route, plain_key};
 use bruit_queues::{Applied, Source, Viewer};
 use bruit_wire::{ChannelName, auth::Scope};
 use serde::{Deserialize, Serialize};

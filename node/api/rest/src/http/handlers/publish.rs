@@ -3,17 +3,19 @@
 use std::{fmt::Display, iter, time::Duration};
 
 use axum::response::{IntoResponse, Response};
-use bruit_access::message_headers;
-use bruit_broker::Dedupe;
-use bruit_broker::{Limits, Refused, millis};
+use bruit_broker::{Limits, millis};
+use bruit_fetch::message_headers;
 use bruit_http::{
     front::FORWARDED,
     local::{Checked, Due},
     query::Query,
     reply::{self, Answer, ApiError},
 };
+use bruit_journal::admission::Refused;
+use bruit_policy::Dedupe;
 use bruit_queues::messages::time;
-use bruit_queues::{Accepted, Caller, PublishKind};
+use bruit_queues::{Accepted, PublishKind};
+use bruit_watch::watch::callers::Caller;
 use bruit_wire::{
     MessageId, TopicName,
     auth::Scope,

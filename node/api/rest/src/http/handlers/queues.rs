@@ -22,11 +22,9 @@ use bruit_http::{
     expensive::Holds,
     reply::{self, Answer},
 };
-use bruit_monitor::{
-    json_parts::{filled, item},
-    watch::rows::TopicRow,
-};
+use bruit_monitor::json_parts::{filled, item};
 use bruit_queues::{Absent, Survey};
+use bruit_watch::watch::rows::TopicRow;
 use futures_util::{Stream, StreamExt, stream};
 use serde::Serialize;
 

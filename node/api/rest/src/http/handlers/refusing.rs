@@ -3,9 +3,9 @@
 //! A full channel refuses for its whole topic, and for every topic from which routes lead there.
 
 use bruit_access::auth::lacks;
-use bruit_broker::{Policy, QUOTA, Route, is_route, named_topic, plain_key};
 use bruit_cluster::policies;
 use bruit_http::reply::ApiError;
+use bruit_policy::{Policy, QUOTA, Route, is_route, named_topic, plain_key};
 use bruit_queues::{bypassed_quota, refusing_behind, topics_behind};
 use bruit_wire::{
     TopicName,

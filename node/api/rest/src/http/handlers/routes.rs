@@ -1,9 +1,9 @@
 //! `/routes`: which topics get copies of what is published to others.
 
-use bruit_access::message_headers;
-use bruit_broker::{Policy, Route, TARGETS_MAX, When, is_route};
 use bruit_cluster::policies::uncovered;
+use bruit_fetch::message_headers;
 use bruit_http::reply::{self, Answer, ApiError};
+use bruit_policy::{Policy, Route, TARGETS_MAX, When, is_route};
 use bruit_wire::{TopicName, auth::Grant, nsq::Content};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,8 @@ use bruit_http::{
     expensive::Holds,
     reply::{self, Answer},
 };
-use bruit_monitor::figures::{Wanted, json, prometheus, text};
+use bruit_monitor::figures::{json, prometheus, text};
+use bruit_parts::stats::Wanted;
 
 use crate::http::{call::Call, document::in_pieces};
 

@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
+use bruit_http::local::Due;
 use bruit_wire::{
     TopicName,
     nsq::{ClientError, Command, Content, Decoded, FrameType, put_frame},
 };
 
 use super::{Connection, State, outbox::refused, terms::Terms, upstream::Upstream};
-use crate::{
-    buffer::{Buffer, Due},
-    nsq::IDENTIFY_MAX,
-};
+use crate::{buffer::Buffer, nsq::IDENTIFY_MAX};
 
 /// Most commands that are stored together.
 const GROUP_MAX: usize = 1000;

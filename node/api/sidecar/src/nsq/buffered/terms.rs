@@ -3,9 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use bruit_access::gate::{Credentials, Gate, Server};
-use bruit_broker::{Location, millis};
+use bruit_broker::{Limits, millis};
 use bruit_client::{connection::Introduction, nodes::Nodes};
-use bruit_config::{Limits, NSQ_VERSION};
+use bruit_config::NSQ_VERSION;
+use bruit_delivery::proximity::Location;
 use bruit_nsq::{ServerFacts, Session};
 use parking_lot::Mutex;
 use serde::Deserialize;

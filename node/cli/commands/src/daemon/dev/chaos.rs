@@ -9,8 +9,13 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use bruit_chaos::{Fault, Mode, Nemesis, Plan, Ports, Program, Report, fault::Kind};
+use bruit_chaos::{Nemesis, Ports, Program};
 use bruit_env::exit;
+use bruit_plans::{
+    fault::{Fault, Kind},
+    plan::{Mode, Plan},
+    report::Report,
+};
 use bruit_wire::{
     human::{count, counted, span},
     show_duration,

@@ -8,7 +8,8 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bruit_chaos::{Nemesis, Ports, Program, Report};
+use bruit_chaos::{Nemesis, Ports, Program};
+use bruit_plans::report::Report;
 use bruit_wire::{human::counted, show_duration};
 use tempfile::NamedTempFile;
 use tokio::{select, time::sleep};

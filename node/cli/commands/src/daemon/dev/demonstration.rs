@@ -4,13 +4,14 @@
 use std::{future::Future, time::Duration};
 
 use anyhow::{anyhow, bail};
-use bruit_access::http_client::HttpServer;
+use bruit_client::connection::{Connection, Received, Reply};
+use bruit_fetch::HttpServer;
 use bruit_node::Ready;
 use bruit_wire::{Endpoint, TopicName, nsq};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    client::{Connection, Introduction, Received, Reply, http::Http},
+    client::{Introduction, http::Http},
     operate::{
         lookup::{lookup, producers},
         members::members,

@@ -192,8 +192,10 @@ mod tests {
         time::{sleep, timeout},
     };
 
+    use bruit_client::connection::{Connection, Reply};
+
     use super::{super::super::serve, *};
-    use crate::client::{Connection, Introduction, Reply};
+    use crate::client::Introduction;
 
     async fn connect(node: &Ready) -> Connection {
         Introduction::new("test").connect(&Endpoint::from(node.tcp_address).into()).await.unwrap()

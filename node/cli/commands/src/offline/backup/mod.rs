@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context, ensure};
 use bruit_env::Disk;
-use bruit_rest::watch::RESTORED;
+use bruit_replication::RESTORED;
 use clap::Args;
 
 use self::manifest::{LOCK, Manifest, write_file};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use bruit_broker::{STORE, is_route, is_source};
+use bruit_policy::{STORE, is_route, is_source};
 
 use super::{Definitions, Step};
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bruit_cluster::ask::Missing;
-use bruit_rest::{http::Gone, selection::Selection};
+use bruit_queues::messages::{selection::Selection, target::Gone};
 use bruit_wire::human::grouped;
 use jiff::{Timestamp, tz::TimeZone};
 

@@ -7,10 +7,13 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::escaped;
-use bruit_broker::{Key, Policies, Policy, Trial};
+use bruit_fetch::escaped;
 use bruit_plans::json::{list, number, text};
-use bruit_rest::http::{MESSAGES_MAX, Message, Page};
+use bruit_policy::{Key, Policies, Policy, Trial};
+use bruit_queues::messages::{
+    message::{MESSAGES_MAX, Message},
+    tail::Page,
+};
 use bruit_wire::TopicName;
 use serde_json::Value;
 
@@ -151,7 +154,7 @@ mod tests {
     #[test]
     fn a_topic_keeps_only_the_load_that_routes_do_not_bring() {
         let route =
-            |(from, to)| bruit_broker::Route::new(from, to, bruit_broker::When::Always).unwrap().to_policy();
+            |(from, to)| bruit_policy::Route::new(from, to, bruit_policy::When::Always).unwrap().to_policy();
         let policies = Policies::new([("z", "b"), ("b", "a")].into_iter().map(route));
         let loads = [("a", 30.0), ("b", 10.5), ("z", 10.0)].map(|(topic, per_second)| Load {
             topic: topic.to_owned(),

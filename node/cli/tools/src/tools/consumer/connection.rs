@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{anyhow, bail};
+use bruit_client::connection::{Connection, Received, Reply};
 use bruit_wire::{ChannelName, TopicName, nsq};
 use tokio::{
     select,
@@ -14,7 +15,7 @@ use super::{
     Answer, Message,
     pace::{Pace, READY_MAX},
 };
-use crate::client::{Connection, Introduction, Received, Reply, TcpAddress, Unusable};
+use crate::client::{Introduction, TcpAddress, Unusable};
 
 /// Factor by which unanswered messages may exceed the requested number. A message that times out no longer counts
 /// at the node, but counts here until it is answered.

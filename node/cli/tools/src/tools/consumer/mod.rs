@@ -17,7 +17,7 @@ mod targets;
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_access::http_client::HttpServer;
+use bruit_fetch::HttpServer;
 use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 use clap::Args;

@@ -3,8 +3,8 @@
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
-use bruit_access::{http_client::escaped, message_headers};
-use bruit_rest::selection::ahead;
+use bruit_fetch::{escaped, message_headers};
+use bruit_queues::messages::selection::ahead;
 use bruit_wire::{TopicName, nsq::HeaderBlock, refusal::Code};
 use bytes::Bytes;
 use http::Request;

@@ -7,12 +7,12 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use bruit_access::http_client::escaped;
-use bruit_broker::{AND, Conditions};
 use bruit_cluster::ask::{Missing, NodeName};
 use bruit_env::Backoff;
+use bruit_fetch::escaped;
 use bruit_gossip::NodeId;
-use bruit_rest::http::{Message, Page};
+use bruit_policy::{AND, Conditions};
+use bruit_queues::messages::{message::Message, tail::Page};
 use bruit_wire::TopicName;
 use tokio::time::sleep;
 

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use bruit_client::connection::{Connection, Reply};
 use bruit_env::Backoff;
 use bruit_wire::{
     TopicName,
@@ -17,7 +18,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::client::{Connection, Introduction, Reply, TcpAddress, Unusable};
+use crate::client::{Introduction, TcpAddress, Unusable};
 
 /// How long to wait before reconnecting, at first and at most.
 const BACKOFF: Backoff = Backoff::millis(100, 10_000);

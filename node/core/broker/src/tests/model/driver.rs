@@ -6,6 +6,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use bruit_delivery::{
+    client::Client,
+    queue::{Output, delivery::Want},
+};
 use bruit_wire::{MessageId, nsq, relay::GiveBack};
 use tokio::time::sleep;
 
@@ -15,7 +19,7 @@ use super::{
     machine::{Machine, unless_frozen},
     steps::{ChannelStep, Crash, Name, Pick, Step, TOPICS, TopicStep, dead_letters},
 };
-use crate::{Broker, Channel, Charge, Client, Output, Selector, Ticket, Topic, Want, tasks::reclaim};
+use crate::{Broker, Channel, Charge, Selector, Ticket, Topic, tasks::reclaim};
 
 /// Acks and nacks have no answer. They are synced within so many ms.
 const SYNCED_WITHIN: u64 = 1_100;

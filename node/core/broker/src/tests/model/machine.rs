@@ -13,13 +13,14 @@ use bruit_env::{
     exit::{self, Exit},
     real,
 };
-use bruit_journal::JournalConfig;
+use bruit_journal::{JournalConfig, numbering::Numbering};
 use bruit_machine::{
     dice::Dice,
     disk::SimDisk,
     tasks::{self, SimSpawn},
     trace::Trace,
 };
+use bruit_policy::{Policies, Policy};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -30,7 +31,7 @@ use super::{
     lists::MAX_ATTEMPTS,
     steps::{KEPT, one_of},
 };
-use crate::{Broker, LatencyConfig, Limits, Numbering, Opening, Policies, Policy, ReplicationConfig, Tasks};
+use crate::{Broker, LatencyConfig, Limits, Opening, ReplicationConfig, Tasks};
 
 const DIR: &str = "/data";
 

@@ -13,8 +13,9 @@
 //! The age is read after T, so a delay on the way only makes the change seem older. Both nodes use only their monotonic clocks.
 //! A member that has missed the barrier gets a [reminder](super::reminders).
 
-use bruit_broker::{DropPolicy, is_route, plain_key};
+use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_gossip::{NodeId, PolicyHistory};
+use bruit_policy::{is_route, plain_key};
 use bruit_wire::{MeshMs, NodeMs};
 
 use crate::{

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_broker::Refused;
 use bruit_gossip::{BoundaryId, Excerpt, Member, Name, NodeId, Verb, View};
+use bruit_journal::admission::Refused;
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 use tokio::{
     sync::oneshot,

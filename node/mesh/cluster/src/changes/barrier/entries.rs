@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_broker::RangeSet;
 use bruit_gossip::{Absence, Entry, Name, NodeId, Verb};
+use bruit_journal::ranges::RangeSet;
 
 use crate::changes::{
     barrier_messages::{Log, Prepared},

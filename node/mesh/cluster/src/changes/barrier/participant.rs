@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
-use bruit_broker::{Position, RangeSet, Topic};
+use bruit_broker::{Position, Topic};
 use bruit_gossip::{BoundaryId, Name, NodeId, Verb};
+use bruit_journal::ranges::RangeSet;
 use bruit_wire::TopicKey;
 use tokio::time::timeout;
 

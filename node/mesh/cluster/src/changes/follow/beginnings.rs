@@ -5,8 +5,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_broker::{Channel, RangeSet, Refused, Topic, is_dead_letter_channel};
+use bruit_broker::{Channel, Topic};
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_gossip::{Boundary, BoundaryId, Entry, Name, Verb};
+use bruit_journal::{admission::Refused, ranges::RangeSet};
 use bruit_wire::ChannelName;
 
 use super::{cuts::removed, strangers::ANY_OTHER};

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use bruit_broker::{Position, RangeSet, Topic, is_dead_letter_channel};
+use bruit_broker::{Position, Topic};
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_gossip::{Boundary, Entry, Name, NodeId, Verb};
+use bruit_journal::ranges::RangeSet;
 
 use crate::{changes::Changes, core::Core};
 

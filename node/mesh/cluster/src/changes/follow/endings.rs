@@ -10,7 +10,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bruit_broker::{Channel, Topic, is_dead_letter_channel};
+use bruit_broker::{Channel, Topic};
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_gossip::{Input, LocalChange, LocalWhat, Name, Verb};
 
 use super::{cuts, revivals, strangers::DeletedChannels};

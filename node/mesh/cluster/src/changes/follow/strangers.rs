@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_broker::is_dead_letter_channel;
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_gossip::{Boundary, BoundaryId, Name, NodeId, Verb};
 
 use super::revivals::create_late;

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use bruit_broker::{SlowStamps, millis};
+use bruit_broker::millis;
 use bruit_gossip::{Lag, MeshTime, NodeId, Now};
+use bruit_policy::standing::SlowStamps;
 use bruit_wire::human::span;
 
 /// Clocks that are this far apart still agree, ms. `bruit doctor` warns beyond the same.

@@ -1,6 +1,6 @@
 //! For how long a node may trust its policies. Pure.
 
-use bruit_broker::Pauses;
+use bruit_policy::standing::Pauses;
 
 /// A node that has not run for this long may have missed a barrier, ms.
 const PAUSE: u64 = 1_500;

@@ -4,9 +4,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use bruit_broker::{AND, Conditions, Delays};
+use bruit_broker::Delays;
 use bruit_cluster::ask::{Missing, SCAN, Who};
 use bruit_parts::NodeParts;
+use bruit_policy::{AND, Conditions};
 
 use super::{Change, Outcome, change_everywhere};
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bruit_broker::Cause;
+use bruit_delivery::dead_letters::Cause;
 use bruit_wire::MessageId;
 use serde::{Deserialize, Serialize};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bruit_access::http_client::escaped;
-use bruit_broker::Cause;
 use bruit_cluster::ask::{Answers, At, NORMAL, Request, Who};
+use bruit_delivery::dead_letters::Cause;
+use bruit_fetch::escaped;
 use bruit_gossip::NodeId;
 use bruit_parts::NodeParts;
 use bruit_pull::{Queue, Via};

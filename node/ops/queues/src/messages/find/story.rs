@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_broker::{ClientStats, Place, Stay, Topic, source_channel};
+use bruit_broker::{Place, Stay, Topic};
 use bruit_cluster::ask::NodeName;
+use bruit_delivery::{client::ClientStats, dead_letters::source_channel};
 use bruit_gossip::NodeId;
 use bruit_parts::NodeParts;
 use bruit_wire::nsq::MessageView;

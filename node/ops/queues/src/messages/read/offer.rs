@@ -2,9 +2,10 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use bruit_broker::{Gate, Stretch, Topic};
+use bruit_broker::{Stretch, Topic};
 use bruit_gossip::{LogEnd, NodeId};
 use bruit_parts::NodeParts;
+use bruit_policy::Gate;
 use bruit_wire::{TopicKey, TopicName, nsq::MessageView};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_access::http_client::escaped;
 use bruit_cluster::ask::{Answers, At, Missing, NORMAL, NodeName, Request, Who};
+use bruit_fetch::escaped;
 use bruit_gossip::{NodeId, View};
 use serde::{Deserialize, Serialize};
 
