@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, MeshMs, TopicName};
 use bytes::Bytes;
 
 use crate::{
@@ -449,8 +449,8 @@ impl Catalogue {
         let started = self.started.unwrap_or(now);
         let passed = now.elapsed.saturating_sub(started.elapsed).as_millis() as u64;
         // The wall clock may have been ahead at the start.
-        let mesh_ms = self.clock.mesh_time().at(now).unwrap_or(u64::MAX);
-        Stamp::at(started.wall_ms.saturating_add(passed).min(mesh_ms).saturating_sub(ms))
+        let mesh_ms = self.clock.mesh_time().at(now).unwrap_or(MeshMs(u64::MAX));
+        Stamp::at(started.wall_ms.as_mesh_assuming_no_skew().plus(passed).min(mesh_ms).minus(ms))
     }
 
     fn intern(&mut self, name: &Name) -> Option<Handle> {

@@ -22,6 +22,7 @@
 //! kind 7, claim:     node | token | echo | member since | generation, a u64 LE each | length u8 | host
 //! ```
 
+use bruit_wire::WallMs;
 use bytes::Bytes;
 
 use crate::{
@@ -51,8 +52,8 @@ pub struct Claim {
     pub token: u64,
     /// The token of the claim that this one answers, or 0. It proves that this is no recording of an earlier life.
     pub echo: u64,
-    /// When its directory first joined a mesh from its present address, in ms since 1970.
-    pub member_since: Option<u64>,
+    /// When its directory first joined a mesh from its present address.
+    pub member_since: Option<WallMs>,
     /// Its generation. `None` for a copy that refuses to start.
     pub generation: Option<u64>,
     /// The name of its host.
@@ -76,7 +77,8 @@ impl Claim {
     /// Compare this process's claim with `theirs`.
     #[must_use]
     pub fn against(&self, theirs: &Self) -> Precedence {
-        let place = |it: &Self| (it.generation.is_none(), it.member_since.unwrap_or(u64::MAX), it.token);
+        let place =
+            |it: &Self| (it.generation.is_none(), it.member_since.map_or(u64::MAX, |it| it.0), it.token);
         if theirs.node != self.node || theirs.token == self.token {
             Precedence::Unrelated
         } else if place(self) < place(theirs) {
@@ -91,7 +93,7 @@ impl Claim {
     fn parse(rest: &mut &[u8]) -> Option<Self> {
         let mut number = || take(rest).map(u64::from_le_bytes);
         let (node, token, echo) = (NodeId::new(number()?), number()?, number()?);
-        let member_since = Some(number()?).filter(|since| *since < u64::MAX);
+        let member_since = Some(number()?).filter(|since| *since < u64::MAX).map(WallMs);
         let generation = number().filter(|generation| *generation < GENERATION_MAX)?;
         let len = take_byte(rest)?;
         let host = String::from_utf8_lossy(take_slice(rest, len.into())?).replace(char::is_control, "");
@@ -128,8 +130,13 @@ impl CloneDatagram {
             }
             Self::Claim(Claim { node, token, echo, member_since, generation, host }) => {
                 out.push(CLAIM);
-                let numbers =
-                    [node.bits(), *token, *echo, member_since.unwrap_or(u64::MAX), generation.unwrap_or(0)];
+                let numbers = [
+                    node.bits(),
+                    *token,
+                    *echo,
+                    member_since.map_or(u64::MAX, |it| it.0),
+                    generation.unwrap_or(0),
+                ];
                 out.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
                 let len = u8::try_from(host.len()).unwrap_or(u8::MAX);
                 out.push(len);
@@ -145,7 +152,7 @@ mod tests {
     use super::*;
     use crate::packet::Datagram;
 
-    fn claim(token: u64, member_since: Option<u64>) -> Claim {
+    fn claim(token: u64, member_since: Option<WallMs>) -> Claim {
         Claim {
             node: NodeId::new(7),
             token,
@@ -159,7 +166,8 @@ mod tests {
     #[test]
     fn exactly_one_gives_way_and_only_to_an_answer() {
         let refused = Claim { generation: None, ..claim(1, None) };
-        let best_first = [claim(9, Some(5)), claim(4, Some(6)), claim(2, None), claim(3, None), refused];
+        let best_first =
+            [claim(9, Some(WallMs(5))), claim(4, Some(WallMs(6))), claim(2, None), claim(3, None), refused];
         for (place, better) in best_first.iter().enumerate() {
             assert_eq!(better.against(better), Precedence::Unrelated);
             for worse in &best_first[place + 1..] {
@@ -176,7 +184,7 @@ mod tests {
     fn datagrams_are_read_whole_or_not_at_all_and_the_mesh_skips_them() {
         let gossip = ([10, 0, 0, 1], 4160).into();
         let peer = Peer { id: NodeId::new(7), generation: 3, renewal: 0, gossip, mesh_port: 4161 };
-        let claims = [claim(1, Some(0)), Claim { generation: None, ..claim(2, None) }];
+        let claims = [claim(1, Some(WallMs::ZERO)), Claim { generation: None, ..claim(2, None) }];
         for datagram in claims.map(CloneDatagram::Claim).into_iter().chain([CloneDatagram::Elsewhere(peer)]) {
             let bytes = datagram.to_bytes();
             assert_eq!(CloneDatagram::parse(&bytes), Some(datagram));

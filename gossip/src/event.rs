@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, MeshMs, TopicName, WallMs};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +13,8 @@ use crate::{Interest, NodeId, Outdated, Peer, Storage};
 pub struct Now {
     /// Time since the node started, by the monotonic clock. All timeouts use it.
     pub elapsed: Duration,
-    /// Milliseconds since 1970 by the wall clock, which may jump. Stamps use it, timeouts do not.
-    pub wall_ms: u64,
+    /// The wall clock, which may jump. Stamps use it, timeouts do not.
+    pub wall_ms: WallMs,
 }
 
 /// What a node says about itself, beyond what it holds.
@@ -316,14 +316,14 @@ pub enum Order {
     /// Drop the messages published until then.
     #[display("empty it")]
     Empty {
-        /// The wall clock of the node that was asked, in milliseconds since 1970.
-        until_ms: u64,
+        /// By the clock of the node that was asked, which stands for the mesh's.
+        until_ms: MeshMs,
     },
     /// Give a channel the messages published since then. It was created twice, and its name has only the later time.
     #[display("backdate it")]
     Backdate {
-        /// The earlier time, in milliseconds since 1970.
-        since_ms: u64,
+        /// The earlier time.
+        since_ms: MeshMs,
     },
 }
 

@@ -9,7 +9,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, WallMs};
 use foca::{Header, Member, Message, State};
 
 use crate::{
@@ -22,7 +22,7 @@ const NAMES: &str = include_str!("golden/names-00aabd7.txt");
 const NOTES: &str = include_str!("golden/notes-00aabd7.txt");
 const SEALED: &str = include_str!("golden/sealed-00aabd7.txt");
 const STORED: &str = include_str!("golden/stored-00aabd7.txt");
-const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
+const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_000_000) };
 
 /// Node 1 speaks, node 2 listens, and they talk about the others.
 fn peer(number: u8) -> Peer {
@@ -162,7 +162,13 @@ fn notes() -> Vec<String> {
     one.handle(NOW, Input::Datagram { from, sender, bytes });
     while one.poll_output().is_some() {}
     one.handle(NOW, Input::Order(name("orders", None), Order::Pause));
-    one.handle(NOW, Input::Order(name("orders", Some("mail")), Order::Empty { until_ms: NOW.wall_ms }));
+    one.handle(
+        NOW,
+        Input::Order(
+            name("orders", Some("mail")),
+            Order::Empty { until_ms: NOW.wall_ms.as_mesh_assuming_no_skew() },
+        ),
+    );
     let policy = |key: &str, value: &str| Input::Policy {
         pattern: "orders/*".to_owned(),
         key: key.to_owned(),

@@ -1,5 +1,6 @@
 //! Who a node is: a random number drawn once, and a count of its starts.
 
+use bruit_wire::WallMs;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use std::str::FromStr;
 
@@ -128,10 +129,10 @@ impl Identity {
         Self { id: NodeId::new(random), generation: 1 }
     }
 
-    /// Return the identity of the same node after one more start, at `wall_ms` since 1970. Write it to disk before the node
+    /// Return the identity of the same node after one more start, at the time `wall_ms`. Write it to disk before the node
     /// speaks to others.
     #[must_use]
-    pub const fn restarted(self, wall_ms: u64) -> Self {
+    pub const fn restarted(self, WallMs(wall_ms): WallMs) -> Self {
         let next = self.generation.saturating_add(1);
         // A count alone would repeat what others remember if the disk was set back to an earlier state.
         let clock = if next > Self::SHORT_LAST {
@@ -213,22 +214,22 @@ mod tests {
     fn generations_rise_with_each_start_and_the_name_stays() {
         let first = Identity::first(7);
         assert_eq!((first.id, first.generation), (NodeId::new(7), 1));
-        assert_eq!(first.restarted(0), Identity { id: first.id, generation: 2 });
+        assert_eq!(first.restarted(WallMs::ZERO), Identity { id: first.id, generation: 2 });
         let at = |ticks| TICKS_SINCE + ticks * TICK;
-        let later = first.restarted(at(1_000));
-        assert_eq!((later.generation, later.restarted(0).generation), (998, 999));
+        let later = first.restarted(WallMs(at(1_000)));
+        assert_eq!((later.generation, later.restarted(WallMs::ZERO).generation), (998, 999));
         assert!(
-            first.restarted(at(2_000)).generation > later.restarted(at(1_500)).generation,
+            first.restarted(WallMs(at(2_000))).generation > later.restarted(WallMs(at(1_500))).generation,
             "the disk was set back"
         );
         assert!(
-            first.restarted(u64::MAX).restarted(u64::MAX).generation < Identity::SHORT_LAST,
+            first.restarted(WallMs(u64::MAX)).restarted(WallMs(u64::MAX)).generation < Identity::SHORT_LAST,
             "the clock is wrong"
         );
         let long = Identity { generation: 1_798_000_000_000, ..first };
-        assert_eq!(long.restarted(1_798_000_000_400).generation, 1_798_000_000_397);
+        assert_eq!(long.restarted(WallMs(1_798_000_000_400)).generation, 1_798_000_000_397);
         let last = Identity { generation: u64::MAX, ..first };
-        assert_eq!(last.restarted(0), last);
+        assert_eq!(last.restarted(WallMs::ZERO), last);
         for identity in [first, last, Identity::first(u64::MAX)] {
             assert_eq!(Identity::from_bytes(&identity.to_bytes()), Ok(identity));
         }

@@ -38,6 +38,7 @@ use std::{
 
 pub use addressing::CallsElsewhere;
 pub use ahead::Excerpt;
+use bruit_wire::MeshMs;
 use bytes::Bytes;
 pub use exchange::ExchangeError;
 use foca::{Foca, Incarnation, NoCustomBroadcast, State};
@@ -299,7 +300,7 @@ impl Mesh {
             state: if self.left { MemberState::Left } else { MemberState::Alive },
             about: None,
             rtt: None,
-            since_ms: now.wall_ms.saturating_sub(now.elapsed.as_millis() as u64),
+            since_ms: now.wall_ms.minus(now.elapsed.as_millis() as u64),
         });
         members.sort_by_key(|member| member.peer.id);
         Some(self.catalogue.view(members))
@@ -355,19 +356,19 @@ impl Mesh {
 
     /// Return when a policy was last set or unset, in milliseconds since 1970.
     #[must_use]
-    pub fn policy_changed_ms(&self, pattern: &str, key: &str) -> Option<u64> {
+    pub fn policy_changed_ms(&self, pattern: &str, key: &str) -> Option<MeshMs> {
         self.catalogue.policy_changed_ms(pattern, key)
     }
 
     /// Return when a name was last made, in milliseconds since 1970; `None` if it does not exist.
     #[must_use]
-    pub fn made_ms(&self, name: &Name) -> Option<u64> {
+    pub fn made_ms(&self, name: &Name) -> Option<MeshMs> {
         self.catalogue.made_at(name).map(|made| made.ms())
     }
 
     /// Return when a name, or its topic, was last deleted; 0 if nobody remembers.
     #[must_use]
-    pub fn deleted_ms(&self, name: &Name) -> u64 {
+    pub fn deleted_ms(&self, name: &Name) -> MeshMs {
         self.catalogue.deleted_at(name).ms()
     }
 
@@ -485,7 +486,7 @@ impl Mesh {
     fn member(&self, entry: &Entry) -> Member {
         let since_ms = match self.turned_away_since(&entry.peer) {
             Some(since) => since.wall_ms,
-            None => entry.since.wall_ms.saturating_sub(entry.down_before.as_millis() as u64),
+            None => entry.since.wall_ms.minus(entry.down_before.as_millis() as u64),
         };
         Member { peer: entry.peer, state: self.state(entry), about: None, rtt: entry.rtt, since_ms }
     }

@@ -265,11 +265,12 @@ const fn stir(bits: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use bruit_wire::WallMs;
     use proptest::prelude::*;
 
     use super::*;
 
-    const NOW: Now = Now { elapsed: Duration::ZERO, wall_ms: 0 };
+    const NOW: Now = Now { elapsed: Duration::ZERO, wall_ms: WallMs(0) };
 
     fn peer(id: u64, generation: u64, port: u16) -> Peer {
         Peer {

@@ -1,5 +1,8 @@
 //! When a name was made or deleted: hybrid logical clocks (Kulkarni et al., 2014).
 
+use std::time::Duration;
+
+use bruit_wire::MeshMs;
 use serde::{Deserialize, Serialize};
 
 use crate::Now;
@@ -25,19 +28,19 @@ impl Stamp {
     pub(crate) const LOWEST: Self = Self(1);
 
     /// Return the first stamp of a millisecond.
-    pub(crate) const fn at(wall_ms: u64) -> Self {
-        let ms = if wall_ms >> (64 - COUNTER_BITS) == 0 { wall_ms } else { u64::MAX >> COUNTER_BITS };
+    pub(crate) const fn at(MeshMs(ms): MeshMs) -> Self {
+        let ms = if ms >> (64 - COUNTER_BITS) == 0 { ms } else { u64::MAX >> COUNTER_BITS };
         Self(ms << COUNTER_BITS)
     }
 
     /// Return the greatest stamp that is believed at this time.
-    pub(crate) const fn limit(wall_ms: u64) -> Self {
-        Self::at(wall_ms.saturating_add(AHEAD_MAX_MS))
+    pub(crate) const fn limit(time: MeshMs) -> Self {
+        Self::at(time.plus(AHEAD_MAX_MS))
     }
 
-    /// Return the milliseconds since 1970.
-    pub(crate) const fn ms(self) -> u64 {
-        self.0 >> COUNTER_BITS
+    /// Return its time.
+    pub(crate) const fn ms(self) -> MeshMs {
+        MeshMs(self.0 >> COUNTER_BITS)
     }
 
     /// Whether its command takes effect at positions, and not at this time.
@@ -67,8 +70,8 @@ pub struct Deletion(pub(crate) Stamp);
 /// What a node has found by comparing its clock with its peers'.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MeshTime {
-    /// The mesh's time when the node started, in ms since 1970. `None` if the clocks have no majority.
-    pub start_ms: Option<u64>,
+    /// The mesh's time when the node started. `None` if the clocks have no majority.
+    pub start_ms: Option<MeshMs>,
     /// Whether this node's time may be wrong by days: it has yet to compare, or no majority settles such a difference.
     pub is_doubted: bool,
 }
@@ -79,10 +82,11 @@ impl MeshTime {
     /// Of two nodes whose times are further apart, the slower refuses the other's changes, ms.
     pub const APART_MAX_MS: u64 = AHEAD_MAX_MS;
 
-    /// Return the time in ms since 1970. That is the wall clock's as long as the two agree.
-    pub(crate) fn at(self, now: Now) -> Option<u64> {
-        let mesh_ms = self.start_ms?.saturating_add(now.elapsed.as_millis() as u64);
-        Some(if mesh_ms.abs_diff(now.wall_ms) > Self::TOLERANCE_MS { mesh_ms } else { now.wall_ms })
+    /// Return the mesh's time. That is the wall clock's as long as the two agree.
+    pub(crate) fn at(self, now: Now) -> Option<MeshMs> {
+        let mesh_ms = self.start_ms?.plus(now.elapsed.as_millis() as u64);
+        let by_wall = now.wall_ms.as_mesh_assuming_no_skew();
+        Some(if mesh_ms.abs_diff(by_wall) > Self::TOLERANCE_MS { mesh_ms } else { by_wall })
     }
 }
 
@@ -92,11 +96,11 @@ pub(crate) struct Clock {
     latest: Stamp,
     /// The latest of the stamps that [do not advance](Self::next_apart) this clock.
     latest_apart: Stamp,
-    /// When a peer last agreed with the time as this node knew it.
-    agreed: Option<Now>,
+    /// When a peer last agreed with the time as this node knew it, by the monotonic clock, and that time.
+    agreed: Option<(Duration, MeshMs)>,
     mesh: MeshTime,
-    /// When the node started, by the fastest time that it has stamped with, in ms since 1970.
-    fastest_start_ms: u64,
+    /// When the node started, by the fastest time that it has stamped with.
+    fastest_start_ms: MeshMs,
 }
 
 impl Clock {
@@ -107,14 +111,14 @@ impl Clock {
     pub(crate) fn set_mesh_time(&mut self, now: Now, mesh: MeshTime) {
         self.mesh = mesh;
         if !mesh.is_doubted {
-            self.agreed = Some(Now { wall_ms: mesh.at(now).unwrap_or(now.wall_ms), ..now });
+            self.agreed = Some((now.elapsed, mesh.at(now).unwrap_or(now.wall_ms.as_mesh_assuming_no_skew())));
         }
     }
 
     /// Return a stamp for what happens now.
     pub(crate) fn next(&mut self, now: Now) -> Stamp {
         self.fastest_start_ms = self.fastest_start_ms.max(self.start_ms(now));
-        self.latest = Stamp::at(self.wall_ms(now)).max(Stamp(self.latest.0.saturating_add(1)));
+        self.latest = Stamp::at(self.time_ms(now)).max(Stamp(self.latest.0.saturating_add(1)));
         if self.latest.is_positioned() {
             self.latest.0 = self.latest.0.saturating_add(1);
         }
@@ -137,34 +141,33 @@ impl Clock {
         self.latest_apart = self.latest_apart.max(stamp);
     }
 
-    fn start_ms(&self, now: Now) -> u64 {
-        self.wall_ms(now).saturating_sub(now.elapsed.as_millis() as u64)
+    fn start_ms(&self, now: Now) -> MeshMs {
+        self.time_ms(now).minus(now.elapsed.as_millis() as u64)
     }
 
     /// Return the mesh's time, or else the wall clock's. If a wall clock that others agreed with goes back by days, it
     /// is wrong, and so would be every stamp made by it: the agreed time is continued instead. A wall clock that
     /// no peer agreed with may just have been set right, and is followed.
-    pub(crate) fn wall_ms(&self, now: Now) -> u64 {
+    pub(crate) fn time_ms(&self, now: Now) -> MeshMs {
         if let Some(mesh_ms) = self.mesh.at(now) {
             return mesh_ms;
         }
-        let Some(agreed) = self.agreed else { return now.wall_ms };
-        let passed = now.elapsed.saturating_sub(agreed.elapsed).as_millis() as u64;
-        let without_step = agreed.wall_ms.saturating_add(passed);
-        if without_step > now.wall_ms.saturating_add(AHEAD_MAX_MS) { without_step } else { now.wall_ms }
+        let by_wall = now.wall_ms.as_mesh_assuming_no_skew();
+        let Some((then, agreed)) = self.agreed else { return by_wall };
+        let without_step = agreed.plus(now.elapsed.saturating_sub(then).as_millis() as u64);
+        if without_step > by_wall.plus(AHEAD_MAX_MS) { without_step } else { by_wall }
     }
 
     /// Return the greatest stamp that is believed now.
     pub(crate) fn limit(&self, now: Now) -> Stamp {
-        Stamp::limit(self.wall_ms(now))
+        Stamp::limit(self.time_ms(now))
     }
 
     /// Compare a peer's stamp with this node's time. If they are close, both clocks are right, or wrong together.
     pub(crate) fn compare(&mut self, now: Now, stamp: Stamp) {
-        let wall_ms = self.wall_ms(now);
-        if stamp <= Stamp::limit(wall_ms) && Stamp::limit(stamp.bits() >> COUNTER_BITS) >= Stamp::at(wall_ms)
-        {
-            self.agreed = Some(Now { wall_ms, ..now });
+        let time = self.time_ms(now);
+        if stamp <= Stamp::limit(time) && Stamp::limit(stamp.ms()) >= Stamp::at(time) {
+            self.agreed = Some((now.elapsed, time));
         }
     }
 
@@ -179,10 +182,10 @@ impl Clock {
         if self.mesh.is_doubted || self.latest.max(self.latest_apart) <= self.limit(now) {
             return None;
         }
-        let set_back_ms = std::mem::take(&mut self.fastest_start_ms).saturating_sub(self.start_ms(now));
+        let set_back_ms = std::mem::take(&mut self.fastest_start_ms).since(self.start_ms(now));
         // After a restart, only the stamps themselves tell.
-        let lead_ms = set_back_ms.max(self.latest.ms().saturating_sub(self.wall_ms(now)));
-        self.latest = Stamp::at(self.wall_ms(now));
+        let lead_ms = set_back_ms.max(self.latest.ms().since(self.time_ms(now)));
+        self.latest = Stamp::at(self.time_ms(now));
         self.latest_apart = Stamp::NEVER;
         Some(lead_ms)
     }
@@ -190,6 +193,8 @@ impl Clock {
 
 #[cfg(test)]
 mod tests {
+    use bruit_wire::WallMs;
+
     use super::*;
 
     #[test]
@@ -201,7 +206,7 @@ mod tests {
             assert!(stamp > last, "{stamp:?} after {last:?}");
             last = stamp;
         }
-        assert_eq!(Clock::default().next(at(0, 1_000)), Stamp::at(1_000));
+        assert_eq!(Clock::default().next(at(0, 1_000)), Stamp::at(MeshMs(1_000)));
     }
 
     #[test]
@@ -215,42 +220,42 @@ mod tests {
     #[test]
     fn a_clock_that_was_days_ahead_starts_again() {
         let mut clock = Clock::default();
-        clock.observe(Stamp::at(10 * DAY));
+        clock.observe(Stamp::at(MeshMs(10 * DAY)));
         assert_eq!(clock.reset_if_run_away(at(0, 8 * DAY)), None);
         assert_eq!(clock.reset_if_run_away(at(0, 7 * DAY)), Some(3 * DAY));
-        assert!(clock.next(at(0, 7 * DAY)) <= Stamp::limit(7 * DAY));
+        assert!(clock.next(at(0, 7 * DAY)) <= Stamp::limit(MeshMs(7 * DAY)));
     }
 
     #[test]
     fn a_clock_that_others_agreed_with_is_not_followed_back() {
         let mut clock = Clock::default();
-        clock.compare(at(0, 20 * DAY), Stamp::at(16 * DAY));
-        assert_eq!(clock.wall_ms(at(1, 5 * DAY)), 5 * DAY, "who disagrees says nothing");
-        clock.compare(at(1_000, 20 * DAY), Stamp::at(19 * DAY));
-        clock.observe(Stamp::at(21 * DAY));
-        assert_eq!(clock.wall_ms(at(5_000, 5 * DAY)), 20 * DAY + 4_000);
+        clock.compare(at(0, 20 * DAY), Stamp::at(MeshMs(16 * DAY)));
+        assert_eq!(clock.time_ms(at(1, 5 * DAY)).0, 5 * DAY, "who disagrees says nothing");
+        clock.compare(at(1_000, 20 * DAY), Stamp::at(MeshMs(19 * DAY)));
+        clock.observe(Stamp::at(MeshMs(21 * DAY)));
+        assert_eq!(clock.time_ms(at(5_000, 5 * DAY)).0, 20 * DAY + 4_000);
         assert_eq!(clock.reset_if_run_away(at(5_000, 5 * DAY)), None);
-        assert_eq!(clock.limit(at(5_000, 5 * DAY)), Stamp::limit(20 * DAY + 4_000));
+        assert_eq!(clock.limit(at(5_000, 5 * DAY)), Stamp::limit(MeshMs(20 * DAY + 4_000)));
         // Stamps of others confirm the time, but do not advance it.
-        clock.compare(at(5_000, 5 * DAY), Stamp::at(21 * DAY));
-        assert_eq!(clock.wall_ms(at(5_000, 5 * DAY)), 20 * DAY + 4_000);
-        assert_eq!(clock.wall_ms(at(5_000, 19 * DAY)), 19 * DAY, "what is near enough is followed");
-        assert_eq!(clock.wall_ms(at(5_000, 30 * DAY)), 30 * DAY);
-        assert!(clock.next(at(6_000, 5 * DAY)) > Stamp::at(21 * DAY));
+        clock.compare(at(5_000, 5 * DAY), Stamp::at(MeshMs(21 * DAY)));
+        assert_eq!(clock.time_ms(at(5_000, 5 * DAY)).0, 20 * DAY + 4_000);
+        assert_eq!(clock.time_ms(at(5_000, 19 * DAY)).0, 19 * DAY, "what is near enough is followed");
+        assert_eq!(clock.time_ms(at(5_000, 30 * DAY)).0, 30 * DAY);
+        assert!(clock.next(at(6_000, 5 * DAY)) > Stamp::at(MeshMs(21 * DAY)));
     }
 
     #[test]
     fn a_time_that_is_in_doubt_replaces_no_stamp() {
         let mut clock = Clock::default();
-        clock.observe(Stamp::at(10 * DAY));
+        clock.observe(Stamp::at(MeshMs(10 * DAY)));
         clock.set_mesh_time(at(0, DAY), MeshTime { start_ms: None, is_doubted: true });
         assert_eq!(clock.reset_if_run_away(at(0, DAY)), None);
-        assert!(clock.next(at(0, DAY)) > Stamp::at(10 * DAY));
+        assert!(clock.next(at(0, DAY)) > Stamp::at(MeshMs(10 * DAY)));
     }
 
     const DAY: u64 = 24 * 60 * 60 * 1000;
 
     fn at(elapsed_ms: u64, wall_ms: u64) -> Now {
-        Now { elapsed: std::time::Duration::from_millis(elapsed_ms), wall_ms }
+        Now { elapsed: Duration::from_millis(elapsed_ms), wall_ms: WallMs(wall_ms) }
     }
 }

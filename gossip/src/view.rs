@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_wire::{Capabilities, Capability, ChannelName, TopicName};
+use bruit_wire::{Capabilities, Capability, ChannelName, TopicName, WallMs};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -40,7 +40,7 @@ pub struct Member {
     /// Round-trip time of a datagram; `None` for this node, and until one was measured.
     pub rtt: Option<Duration>,
     /// When the node entered this state, in milliseconds since 1970 by this node's wall clock.
-    pub since_ms: u64,
+    pub since_ms: WallMs,
 }
 
 impl Member {

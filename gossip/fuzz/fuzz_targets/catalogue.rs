@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bruit_gossip::{About, Catalogue, Name, NodeId, Now};
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, WallMs};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: (&[u8], Vec<(u16, u8)>)| {
@@ -43,7 +43,7 @@ fn catalogue() -> Catalogue {
 /// What a node saves that knows a few names, some of them deleted.
 fn written() -> Vec<u8> {
     let mut catalogue = catalogue();
-    let now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
+    let now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_000_000) };
     for number in 0..4 {
         let Ok(topic) = TopicName::new(&format!("topic{number}")) else { return Vec::new() };
         let Ok(channel) = ChannelName::new("channel") else { return Vec::new() };

@@ -7,11 +7,11 @@ use std::{net::SocketAddr, time::Duration};
 use bruit_gossip::{
     About, DATAGRAM_MAX, Input, LocalChange, LocalWhat, Mesh, Name, NodeId, Now, Output, Peer, Profile, Setup,
 };
-use bruit_wire::TopicName;
+use bruit_wire::{TopicName, WallMs};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|steps: Vec<(u8, u16, &[u8])>| {
-    let mut clock = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
+    let mut clock = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_000_000) };
     let (mut honest, mut victim) = (mesh(1, clock), mesh(2, clock));
     honest.handle(clock, Input::Join { address: address(2) });
     let mut to_victim = Vec::new();
@@ -26,7 +26,7 @@ fuzz_target!(|steps: Vec<(u8, u16, &[u8])>| {
             }
             3 => {
                 clock.elapsed += Duration::from_millis(at.into());
-                clock.wall_ms = clock.wall_ms.wrapping_add(u64::from(at));
+                clock.wall_ms = WallMs(clock.wall_ms.0.wrapping_add(u64::from(at)));
                 honest.handle(clock, Input::Timeout);
                 victim.handle(clock, Input::Timeout);
             }
@@ -37,7 +37,7 @@ fuzz_target!(|steps: Vec<(u8, u16, &[u8])>| {
                     honest.handle(clock, Input::Local(change));
                 }
             }
-            _ => clock.wall_ms = u64::from_le_bytes(std::array::from_fn(|i| bytes.get(i).copied().unwrap_or(0))),
+            _ => clock.wall_ms = WallMs::from_le_bytes(std::array::from_fn(|i| bytes.get(i).copied().unwrap_or(0))),
         }
         carry(&mut victim, &mut honest, clock);
         while let Some(output) = honest.poll_output() {

@@ -7,12 +7,12 @@ use std::{net::SocketAddr, time::Duration};
 use bruit_gossip::{
     About, Input, LEG_MAX, LocalChange, LocalWhat, Mesh, Name, NodeId, Now, Output, Peer, Profile, Setup,
 };
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, WallMs};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: (u8, u16, &[u8], &[u8])| {
     let (which, at, patch, noise) = input;
-    let now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
+    let now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_000_000) };
     let (mut one, mut two) = (filled(1, now), filled(2, now));
     for mesh in [&mut one, &mut two] {
         let _ = mesh.exchange_answer(now, NodeId::new(3), noise);

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bruit_wire::MeshMs;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, lasting_with_topic, notes::Note};
@@ -56,7 +57,7 @@ pub struct BoundaryId {
 impl BoundaryId {
     /// When the command was given, in ms since 1970, if its node's clock was right.
     #[must_use]
-    pub const fn stamped_ms(self) -> u64 {
+    pub const fn stamped_ms(self) -> MeshMs {
         self.stamp.ms()
     }
 
@@ -194,7 +195,7 @@ impl Catalogue {
     pub(crate) fn had_when_it_went(&self, name: &Name, member: &Member) -> Option<bool> {
         let is_missed = |(_, id, entry): &&Keyed| {
             matches!(entry, Entry::Missed { owner, absence } if *owner == member.peer.id
-                && (absence.ended == Some(member.peer.generation) || id.stamped_ms() >= member.since_ms))
+                && (absence.ended == Some(member.peer.generation) || id.stamped_ms() >= member.since_ms.as_mesh_assuming_no_skew()))
         };
         let entries =
             || self.entries_of(name).filter(|(_, id, _)| matches!(id.verb, Verb::Create | Verb::Delete));

@@ -272,6 +272,8 @@ impl Catalogue {
 mod tests {
     use std::time::Duration;
 
+    use bruit_wire::WallMs;
+
     use super::super::{Merged, PolicyEdit, tests::Node};
     use super::*;
     use crate::{Now, packet::Items};
@@ -280,7 +282,7 @@ mod tests {
     const DAY: u64 = 86_400;
 
     const fn at(second: u64) -> Now {
-        Now { elapsed: Duration::from_secs(second), wall_ms: 1_800_000_000_000 + second * 1000 }
+        Now { elapsed: Duration::from_secs(second), wall_ms: WallMs(1_800_000_000_000 + second * 1000) }
     }
 
     fn pair() -> [Catalogue; 2] {

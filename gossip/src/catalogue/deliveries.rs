@@ -7,7 +7,7 @@
 //! value ms since 1970 (u64 LE)
 //! ```
 
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, WallMs};
 use bytes::Bytes;
 
 use super::{Catalogue, NewsKey, notes::Note};
@@ -16,9 +16,9 @@ use crate::{Now, codec::take};
 const DELIVERY: u8 = 10;
 
 impl Catalogue {
-    pub(crate) fn last_delivery(&self, topic: &TopicName, channel: &ChannelName) -> Option<u64> {
+    pub(crate) fn last_delivery(&self, topic: &TopicName, channel: &ChannelName) -> Option<WallMs> {
         let note = self.notes.get(&key(topic, channel))?;
-        take(&mut Note::parse(&note)?.value).map(u64::from_le_bytes)
+        take(&mut Note::parse(&note)?.value).map(WallMs::from_le_bytes)
     }
 
     /// Return the note to broadcast.

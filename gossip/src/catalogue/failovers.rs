@@ -128,18 +128,20 @@ impl Catalogue {
 mod tests {
     use std::time::Duration;
 
+    use bruit_wire::WallMs;
+
     use super::*;
     use crate::{
         About, MemberState, Peer,
         catalogue::tests::{Node, name},
     };
 
-    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_001_000 };
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_001_000) };
 
     fn member(id: u64, generation: u64, state: MemberState) -> Member {
         let address = ([127, 0, 0, 1], 1).into();
         let peer = Peer { id: NodeId::new(id), generation, renewal: 0, gossip: address, mesh_port: 1 };
-        Member { peer, state, about: None, rtt: None, since_ms: 0 }
+        Member { peer, state, about: None, rtt: None, since_ms: WallMs::ZERO }
     }
 
     #[test]

@@ -184,10 +184,12 @@ fn parse(note: &Note<'_>) -> Option<(TopicName, HomeChange)> {
 mod tests {
     use std::time::Duration;
 
+    use bruit_wire::WallMs;
+
     use super::super::tests::Node;
     use super::*;
 
-    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_001_000 };
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_001_000) };
 
     #[test]
     fn the_higher_term_wins_whenever_it_was_written_and_outlives_a_restart() {
@@ -195,7 +197,7 @@ mod tests {
         let term = |number, node| Term { number, node: NodeId::new(node) };
         let home = |node: &Node| Home::clone(node.catalogue.homes.get(&topic).unwrap());
         let (mut a, mut b) = (Node::new(1), Node::new(2));
-        let later = Now { wall_ms: NOW.wall_ms + 60_000, ..NOW };
+        let later = Now { wall_ms: NOW.wall_ms.plus(60_000), ..NOW };
 
         a.catalogue.change_home(NOW, &topic, &HomeChange::Begin(term(3, 1)));
         a.catalogue.change_home(NOW, &topic, &HomeChange::Gate("c".parse().unwrap(), Some(2)));

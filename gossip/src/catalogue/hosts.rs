@@ -185,9 +185,9 @@ impl Catalogue {
     /// Delete a note in a way that needs no broadcast, because each node does the same.
     pub(super) fn delete_note(&mut self, now: Now, key: &[u8]) {
         let Some(replaced) = self.stamp_of(key) else { return };
-        let wall_ms = self.clock.wall_ms(now);
+        let time = self.clock.time_ms(now);
         let just_after = Stamp::from_bits(replaced.bits().saturating_add(1));
-        let stamp = Stamp::at(wall_ms - wall_ms % HOUR_MS).max(just_after);
+        let stamp = Stamp::at(time.minus(time.0 % HOUR_MS)).max(just_after);
         self.keep_note(&Note { stamp, key, value: &[] }.to_bytes());
     }
 

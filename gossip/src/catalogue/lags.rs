@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use bruit_wire::MeshMs;
 use bytes::Bytes;
 
 use super::{Catalogue, NewsKey, notes::Note};
@@ -23,7 +24,7 @@ pub struct Lag {
     /// The most by which it was behind its peers' clocks, ms.
     pub behind_ms: u64,
     /// When it was last noted to be behind, by their clocks.
-    pub seen_ms: u64,
+    pub seen_ms: MeshMs,
 }
 
 impl Catalogue {
@@ -48,7 +49,7 @@ impl Catalogue {
         let mut value = note.value;
         let mut next = || take(&mut value).map(u64::from_le_bytes);
         match next().zip(next()) {
-            Some((behind_ms, seen_ms)) => self.lags.insert(node, Lag { behind_ms, seen_ms }),
+            Some((behind_ms, seen_ms)) => self.lags.insert(node, Lag { behind_ms, seen_ms: MeshMs(seen_ms) }),
             None => self.lags.remove(&node),
         };
     }
@@ -58,17 +59,19 @@ impl Catalogue {
 mod tests {
     use std::time::Duration;
 
+    use bruit_wire::WallMs;
+
     use super::*;
     use crate::About;
 
-    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_000_000) };
 
     #[test]
     fn a_lag_is_passed_on_saved_and_taken_back() {
         let [mut teller, mut hearer, mut restarted] =
             [1, 2, 2].map(|id| Catalogue::new(NodeId::new(id), 1, About::default()));
         let node = NodeId::new(1);
-        let lag = Lag { behind_ms: 5_000, seen_ms: NOW.wall_ms };
+        let lag = Lag { behind_ms: 5_000, seen_ms: NOW.wall_ms.as_mesh_assuming_no_skew() };
         hearer.hear_note(NOW, &teller.write_lag(NOW, node, Some(lag)).unwrap().1);
         restarted.restore(&hearer.saved());
         assert_eq!(restarted.lags(), &[(node, lag)].into());

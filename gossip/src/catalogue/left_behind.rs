@@ -130,10 +130,12 @@ impl Catalogue {
 mod tests {
     use std::time::Duration;
 
+    use bruit_wire::WallMs;
+
     use super::*;
     use crate::About;
 
-    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_700_000_000_000 };
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_700_000_000_000) };
 
     #[test]
     fn the_largest_record_fits_outlasts_a_restart_and_ends_when_it_is_settled() {

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use bruit_wire::TopicName;
+use bruit_wire::{MeshMs, TopicName, WallMs};
 use bytes::Bytes;
 
 use super::{Catalogue, NewsKey, notes::Note};
@@ -26,10 +26,10 @@ pub struct LogEnd {
     pub end: u64,
     /// It has had at least so many messages.
     pub count: u64,
-    /// None was published later than this, in ms since 1970.
-    pub last_ms: u64,
+    /// None was published later than this, by the clock of its owner.
+    pub last_ms: WallMs,
     /// When the mesh may forget this.
-    pub until_ms: u64,
+    pub until_ms: MeshMs,
 }
 
 pub(super) type LogEnds = BTreeMap<(TopicName, NodeId), LogEnd>;
@@ -63,7 +63,7 @@ impl Catalogue {
                 }
             };
             if is_news {
-                let value = [end, count, last_ms, until_ms].map(|number| number.to_le_bytes()).concat();
+                let value = [*end, *count, last_ms.0, until_ms.0].map(u64::to_le_bytes).concat();
                 notes.extend(self.write_note(now, &key(topic, *owner), &value));
             }
         }
@@ -72,10 +72,10 @@ impl Catalogue {
 
     /// The key of the first end of a former member to expire, if that is well before `until_ms`. Two that are about as old would
     /// displace each other in turn.
-    fn log_end_to_displace(&self, until_ms: u64) -> Option<Vec<u8>> {
+    fn log_end_to_displace(&self, until_ms: MeshMs) -> Option<Vec<u8>> {
         let former = self.log_ends.iter().filter(|((_, owner), _)| self.is_stranger(*owner));
         let ((topic, owner), end) = former.min_by_key(|(_, end)| end.until_ms)?;
-        (end.until_ms.saturating_add(super::DAY_MS) < until_ms).then(|| key(topic, *owner))
+        (end.until_ms.plus(super::DAY_MS) < until_ms).then(|| key(topic, *owner))
     }
 
     /// Forget the ends whose time is up.
@@ -109,7 +109,7 @@ fn parse_key(key: &[u8]) -> Option<(TopicName, NodeId)> {
 
 fn parse_value(mut value: &[u8]) -> Option<LogEnd> {
     let mut next = || take(&mut value).map(u64::from_le_bytes);
-    Some(LogEnd { end: next()?, count: next()?, last_ms: next()?, until_ms: next()? })
+    Some(LogEnd { end: next()?, count: next()?, last_ms: WallMs(next()?), until_ms: MeshMs(next()?) })
 }
 
 #[cfg(test)]
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
     use crate::About;
 
-    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_000_000) };
 
     #[test]
     fn an_end_is_saved_never_set_back_and_forgotten_in_time() {
@@ -127,7 +127,7 @@ mod tests {
             [1, 2].map(|id| Catalogue::new(NodeId::new(id), 1, About::default()));
         let topic: TopicName = "t".parse().unwrap();
         let owner = NodeId::new(7);
-        let end = LogEnd { end: 50, count: 9, last_ms: NOW.wall_ms, until_ms: NOW.wall_ms + 10 };
+        let end = LogEnd { end: 50, count: 9, last_ms: NOW.wall_ms, until_ms: MeshMs(NOW.wall_ms.0 + 10) };
         teller.write_log_ends(
             NOW,
             &[(topic.clone(), owner, end), (topic.clone(), owner, LogEnd { end: 49, ..end })],
@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(restarted.log_ends(&topic), [(owner, end)].into());
 
         restarted.tick(NOW);
-        let jumped = Now { wall_ms: end.until_ms + 1, ..NOW };
+        let jumped = Now { wall_ms: WallMs(end.until_ms.0 + 1), ..NOW };
         restarted.forget_log_ends(jumped);
         assert_eq!(restarted.log_ends(&topic).len(), 1);
         restarted.forget_log_ends(Now { elapsed: NOW.elapsed * 2, ..jumped });
@@ -149,12 +149,16 @@ mod tests {
         catalogue.note_member(NodeId::new(1), super::super::Presence::Live);
         let topic: TopicName = "t".parse().unwrap();
         let end = |owner, until_ms| {
-            (topic.clone(), NodeId::new(owner), LogEnd { end: 1, count: 1, last_ms: 0, until_ms })
+            (
+                topic.clone(),
+                NodeId::new(owner),
+                LogEnd { end: 1, count: 1, last_ms: WallMs::ZERO, until_ms: MeshMs(until_ms) },
+            )
         };
         let ends = Vec::from_iter((1..=LOG_ENDS_MAX as u64).map(|owner| end(owner, owner)));
         catalogue.write_log_ends(NOW, &ends);
 
-        catalogue.write_log_ends(NOW, &[end(9_000, 9_000), end(9_001, NOW.wall_ms)]);
+        catalogue.write_log_ends(NOW, &[end(9_000, 9_000), end(9_001, NOW.wall_ms.0)]);
         let has = |owner| catalogue.log_end(&topic, NodeId::new(owner)).is_some();
         assert_eq!([1, 2, 3, 9_000, 9_001].map(has), [true, false, true, false, true]);
     }

@@ -386,14 +386,16 @@ pub(super) fn key_of(mut prefix: Vec<u8>, parts: &impl serde::Serialize) -> Opti
 mod tests {
     use std::time::Duration;
 
+    use bruit_wire::{MeshMs, WallMs};
+
     use super::*;
     use crate::{About, NodeId};
 
     const DAY: u64 = 24 * 60 * 60 * 1000;
-    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 20_000 * DAY };
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(20_000 * DAY) };
 
     fn note(ms: u64, key: &str, value: &str) -> Vec<u8> {
-        let stamp = Stamp::at(ms).bits().to_le_bytes();
+        let stamp = Stamp::at(MeshMs(ms)).bits().to_le_bytes();
         let rest = [&stamp[..], &[key.len() as u8], key.as_bytes(), value.as_bytes()].concat();
         [&crc32fast::hash(&rest).to_le_bytes()[..], &rest].concat()
     }
@@ -412,7 +414,7 @@ mod tests {
 
     #[test]
     fn the_later_note_counts_in_whatever_order_they_come() {
-        let now = NOW.wall_ms;
+        let now = NOW.wall_ms.0;
         let notes =
             [note(now, "a", "1"), note(now + 1, "a", "2"), note(now + 1, "a", "3"), note(now, "b", "")];
         let (mut one, mut two) = (catalogue(), catalogue());
@@ -431,7 +433,7 @@ mod tests {
     fn an_exchange_brings_what_is_missing_even_in_parts() {
         let (mut one, mut two) = (catalogue(), catalogue());
         for number in 0..2_000 {
-            let note = note(NOW.wall_ms, &format!("key-{number}"), "value");
+            let note = note(NOW.wall_ms.0, &format!("key-{number}"), "value");
             if number % 5 != 0 {
                 one.hear_note(NOW, &note);
             }
@@ -452,22 +454,22 @@ mod tests {
     #[test]
     fn golden_digest() {
         let mut catalogue = catalogue();
-        catalogue.hear_note(NOW, &note(NOW.wall_ms, "key", "value"));
+        catalogue.hear_note(NOW, &note(NOW.wall_ms.0, "key", "value"));
         assert_eq!(catalogue.notes_digest(), b"\xf5\x47\xfd\x7a\x63\x5f\xbb\x63\xbd");
     }
 
     #[test]
     fn what_is_damaged_or_from_the_future_is_refused() {
         let mut catalogue = catalogue();
-        let good = note(NOW.wall_ms, "key", "value");
+        let good = note(NOW.wall_ms.0, "key", "value");
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 0x10;
             assert_eq!(catalogue.hear_note(NOW, &bad), Heard::Refused("malformed note"));
             assert_eq!(catalogue.hear_note(NOW, &good[..at]), Heard::Refused("malformed note"));
         }
-        let bad = [note(NOW.wall_ms, "", "value"), note(NOW.wall_ms, "key", &"v".repeat(NEWS_MAX))];
-        for bad in bad.iter().chain([&note(NOW.wall_ms + 3 * DAY, "key", "value")]) {
+        let bad = [note(NOW.wall_ms.0, "", "value"), note(NOW.wall_ms.0, "key", &"v".repeat(NEWS_MAX))];
+        for bad in bad.iter().chain([&note(NOW.wall_ms.0 + 3 * DAY, "key", "value")]) {
             assert!(matches!(catalogue.hear_note(NOW, bad), Heard::Refused(_)));
         }
         assert_eq!(catalogue.notes_hash(), 0);
@@ -477,12 +479,12 @@ mod tests {
     #[test]
     fn a_deletion_is_forgotten_after_a_week() {
         let mut catalogue = catalogue();
-        let gone = note(NOW.wall_ms, "key", "");
-        catalogue.hear_note(NOW, &note(NOW.wall_ms - 1, "key", "value"));
+        let gone = note(NOW.wall_ms.0, "key", "");
+        catalogue.hear_note(NOW, &note(NOW.wall_ms.0 - 1, "key", "value"));
         catalogue.hear_note(NOW, &gone);
-        catalogue.hear_note(NOW, &note(NOW.wall_ms - 30 * DAY, "old", "value"));
+        catalogue.hear_note(NOW, &note(NOW.wall_ms.0 - 30 * DAY, "old", "value"));
         assert_eq!(catalogue.notes.notes.len(), 2);
-        let later = Now { elapsed: Duration::from_millis(8 * DAY), wall_ms: NOW.wall_ms + 8 * DAY };
+        let later = Now { elapsed: Duration::from_millis(8 * DAY), wall_ms: NOW.wall_ms.plus(8 * DAY) };
         catalogue.tick(later);
         assert_eq!(catalogue.notes.notes.len(), 1);
         assert_eq!(catalogue.hear_note(later, &gone), Heard::Known);
@@ -497,7 +499,7 @@ mod tests {
         assert!(catalogue.was_written_off(NodeId::new(2)) && catalogue.notes.are_few());
         assert!(catalogue.remembers_departures());
 
-        let later = Now { elapsed: Duration::from_millis(8 * DAY), wall_ms: NOW.wall_ms + 8 * DAY };
+        let later = Now { elapsed: Duration::from_millis(8 * DAY), wall_ms: NOW.wall_ms.plus(8 * DAY) };
         catalogue.tick(later);
         assert_eq!(catalogue.hear_note(later, &notes[0]), Heard::Known);
         assert_eq!((catalogue.notes.notes.len(), catalogue.remembers_departures()), (0, false));
@@ -512,7 +514,7 @@ mod tests {
         catalogue.unlist(NOW, &peer, &"h".repeat(255), Duration::from_secs(20));
         let awaited = |passed_ms, step_ms| {
             let elapsed = NOW.elapsed + Duration::from_millis(passed_ms);
-            let now = Now { elapsed, wall_ms: NOW.wall_ms + passed_ms + step_ms };
+            let now = Now { elapsed, wall_ms: NOW.wall_ms.plus(passed_ms + step_ms) };
             catalogue.unlisted(now).count()
         };
         assert_eq!([awaited(0, 2 * DAY), awaited(DAY - 21_000, 0), awaited(DAY - 19_000, 0)], [1, 1, 0]);
@@ -542,7 +544,8 @@ mod tests {
 
     #[test]
     fn a_flood_drops_the_same_notes_on_every_node_and_none_that_is_in_force() {
-        let written = |ms, key: &[u8], value: &[u8]| Note { stamp: Stamp::at(ms), key, value }.to_bytes();
+        let written =
+            |ms, key: &[u8], value: &[u8]| Note { stamp: Stamp::at(MeshMs(ms)), key, value }.to_bytes();
         let in_force = [
             written(1, b"\x03orders\xffkeep", b"\x01\x027d"),
             written(2, b"\x02\x01orders\xff", b"\x01"),

@@ -11,7 +11,7 @@
 //!
 //! The stamp of a note does not say until when messages are dropped: stamps run ahead with the fastest clock.
 
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, MeshMs, TopicName};
 use bytes::Bytes;
 
 use super::{Catalogue, NewsKey, Removal, departures::GONE, notes::Note, policies::POLICY};
@@ -95,7 +95,7 @@ impl Catalogue {
     /// If a channel that has been here `since` some time was `made` again elsewhere, have the other nodes told of its age.
     pub(super) fn note_second_creation(&mut self, name: &Name, since: Stamp, made: Stamp) {
         let since_ms = since.ms();
-        let is_older = since > Stamp::LOWEST && since_ms + AT_ONCE_MS < made.ms();
+        let is_older = since > Stamp::LOWEST && since_ms.plus(AT_ONCE_MS) < made.ms();
         let is_told = matches!(self.order_of(BACKDATE, name), Some(Order::Backdate { since_ms: told }) if told <= since_ms);
         // No user has asked for these notes, so they must not crowd out those of users.
         if name.channel.is_some() && is_older && !is_told && self.notes.are_few() {
@@ -170,8 +170,8 @@ fn parse(note: &Note<'_>) -> Option<(Name, Order)> {
     let order = match (*kind, note.value) {
         (PAUSE, [0]) => Order::Resume,
         (PAUSE, [1]) => Order::Pause,
-        (EMPTY, value) => Order::Empty { until_ms: u64::from_le_bytes(value.try_into().ok()?) },
-        (BACKDATE, value) => Order::Backdate { since_ms: u64::from_le_bytes(value.try_into().ok()?) },
+        (EMPTY, value) => Order::Empty { until_ms: MeshMs::from_le_bytes(value.try_into().ok()?) },
+        (BACKDATE, value) => Order::Backdate { since_ms: MeshMs::from_le_bytes(value.try_into().ok()?) },
         _ => return None,
     };
     Some((parse_name(names)?, order))
@@ -192,11 +192,13 @@ pub(super) fn parse_name(names: &[u8]) -> Option<Name> {
 mod tests {
     use std::time::Duration;
 
+    use bruit_wire::WallMs;
+
     use super::super::tests::{Node, exchange, name, now};
     use super::*;
 
     const LIMIT: usize = 1 << 20;
-    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_001_000 };
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_001_000) };
 
     fn pass(from: &mut Node, to: &mut Node) -> Vec<Command> {
         let notes = from.catalogue.answer_notes(&to.catalogue.notes_digest(), LIMIT);
@@ -216,7 +218,7 @@ mod tests {
         }
         exchange(NOW, &mut a, &mut b, LIMIT);
         assert!(a.catalogue.order(NOW, &channel, Order::Pause).is_some());
-        assert!(a.catalogue.order(NOW, &name("other"), Order::Empty { until_ms: 1 }).is_some());
+        assert!(a.catalogue.order(NOW, &name("other"), Order::Empty { until_ms: MeshMs(1) }).is_some());
         assert!(a.catalogue.take_command().is_none(), "the node that is asked acts by itself");
         let obeyed = pass(&mut a, &mut b);
         let [Command::Obey { name: paused, order: Order::Pause, .. }] = &obeyed[..] else {
@@ -235,7 +237,7 @@ mod tests {
         let (mut node, channel) = (Node::new(1), name("t/c"));
         node.catalogue.create(now(0), &channel);
         node.catalogue.create_again(now(5000), &channel);
-        let order = Order::Backdate { since_ms: now(0).wall_ms };
+        let order = Order::Backdate { since_ms: now(0).wall_ms.as_mesh_assuming_no_skew() };
         assert_eq!([(); 2].map(|()| node.catalogue.take_own_order()), [Some((channel, order)), None]);
     }
 
@@ -248,7 +250,10 @@ mod tests {
         exchange(now(6000), &mut first, &mut second, LIMIT);
         assert_eq!(second.catalogue.take_own_order(), None);
         let (ordered, order) = first.catalogue.take_own_order().unwrap();
-        assert_eq!((&ordered, order), (&channel, Order::Backdate { since_ms: now(0).wall_ms }));
+        assert_eq!(
+            (&ordered, order),
+            (&channel, Order::Backdate { since_ms: now(0).wall_ms.as_mesh_assuming_no_skew() })
+        );
         first.catalogue.order(now(6000), &channel, order).unwrap();
 
         let obeyed = || Command::Obey { name: channel.clone(), order };
@@ -292,7 +297,7 @@ mod tests {
         }
         assert!(!catalogue.has_room_to_pause(&name("more")) && catalogue.has_room_to_pause(&name("t0")));
         assert!(catalogue.notes.get(b"\x03orders\xffkeep").is_some());
-        assert!(catalogue.order(NOW, &name("t1"), Order::Empty { until_ms: 1 }).is_some());
+        assert!(catalogue.order(NOW, &name("t1"), Order::Empty { until_ms: MeshMs(1) }).is_some());
         catalogue.order(NOW, &name("t0"), Order::Resume).unwrap();
         assert!(catalogue.has_room_to_pause(&name("more")));
     }

@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use bruit_wire::SharedMap;
+use bruit_wire::{MeshMs, SharedMap};
 use bytes::Bytes;
 
 use super::{
@@ -46,7 +46,7 @@ pub struct Policy {
     /// Who set it.
     pub by: String,
     /// When, in milliseconds since 1970.
-    pub set_ms: u64,
+    pub set_ms: MeshMs,
 }
 
 /// Policies by the key of their note. Each view shares them, and so does the next map for all that have not changed.
@@ -164,8 +164,8 @@ impl Catalogue {
     }
 
     /// When that was, in milliseconds since 1970.
-    pub(crate) fn policy_changed_ms(&self, pattern: &str, key: &str) -> Option<u64> {
-        Some(Note::parse(&self.note_of_policy(pattern, key)?)?.stamp.bits() >> 16)
+    pub(crate) fn policy_changed_ms(&self, pattern: &str, key: &str) -> Option<MeshMs> {
+        Some(Note::parse(&self.note_of_policy(pattern, key)?)?.stamp.ms())
     }
 
     /// Whether a user may set this policy without exceeding [`POLICIES_MAX`].
@@ -195,7 +195,7 @@ impl Note<'_> {
 }
 
 /// The note of a policy with another stamp, and with the times of its changes corrected. `None` for a note of another kind.
-pub(super) fn restamped(note: Note<'_>, stamp: Stamp, correct: impl Fn(u64) -> u64) -> Option<Vec<u8>> {
+pub(super) fn restamped(note: Note<'_>, stamp: Stamp, correct: impl Fn(MeshMs) -> MeshMs) -> Option<Vec<u8>> {
     let setting = Setting::parse(note)?;
     Some(Setting { stamp, history: setting.history.map(correct), ..setting }.to_note(note.key))
 }
@@ -259,11 +259,13 @@ impl<'a> Setting<'a> {
 mod tests {
     use std::time::Duration;
 
+    use bruit_wire::WallMs;
+
     use super::super::tests::Node;
     use super::*;
     use crate::packet::Items;
 
-    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_001_000 };
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_001_000) };
 
     fn shown(node: &Node) -> Vec<(String, String)> {
         let policies = node.catalogue.policies.values();
@@ -323,7 +325,7 @@ mod tests {
     }
 
     fn set_at(node: &mut Node, second: u64, value: Option<&str>) {
-        let now = Now { wall_ms: NOW.wall_ms + second * 1000, ..NOW };
+        let now = Now { wall_ms: NOW.wall_ms.plus(second * 1000), ..NOW };
         node.catalogue.set_policy(now, ("t", "k"), value, "ops").unwrap();
     }
 
@@ -332,7 +334,9 @@ mod tests {
     }
 
     fn at_seconds(seconds: &[u64]) -> PolicyHistory {
-        seconds.iter().fold(PolicyHistory::default(), |all, second| all.with(NOW.wall_ms + second * 1000))
+        seconds
+            .iter()
+            .fold(PolicyHistory::default(), |all, second| all.with(MeshMs(NOW.wall_ms.0 + second * 1000)))
     }
 
     #[test]

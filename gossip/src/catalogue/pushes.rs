@@ -97,10 +97,12 @@ impl Catalogue {
 mod tests {
     use std::time::Duration;
 
+    use bruit_wire::WallMs;
+
     use super::*;
     use crate::About;
 
-    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_000_000) };
     const PUSHER: NodeId = NodeId::new(1);
 
     fn audit() -> BTreeSet<PushPattern> {

@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use bruit_wire::MeshMs;
+
 use super::Catalogue;
 use crate::{Name, Now};
 
@@ -17,7 +19,7 @@ pub struct Removal {
     /// The topic or channel.
     pub name: Name,
     /// It takes what was published until then, in milliseconds since 1970.
-    pub until_ms: u64,
+    pub until_ms: MeshMs,
     /// Whether the name was deleted, and not only emptied.
     pub is_deletion: bool,
 }

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bruit_wire::MeshMs;
+
 use super::{Catalogue, boundaries, notes::Note, policies};
 use crate::{Now, names::Mark, stamp::Stamp};
 
@@ -69,8 +71,7 @@ impl Catalogue {
     }
 
     fn restamp_notes(&mut self, limit: Stamp, replacements: &Replacements, lead_ms: u64) {
-        let correct =
-            |time_ms: u64| if time_ms > limit.ms() { time_ms.saturating_sub(lead_ms) } else { time_ms };
+        let correct = |time_ms: MeshMs| if time_ms > limit.ms() { time_ms.minus(lead_ms) } else { time_ms };
         let ahead = Vec::from_iter(self.notes.all().filter(|note| note.stamp > limit).map(Note::to_bytes));
         for note in ahead.iter().filter_map(|bytes| Note::parse(bytes)) {
             self.notes.forget(note.key, note.stamp);
@@ -81,7 +82,7 @@ impl Catalogue {
     }
 
     /// `None` for a note that is left to its author, or that says nothing but a wrong time.
-    fn restamped(&self, note: Note<'_>, stamp: Stamp, correct: impl Fn(u64) -> u64) -> Option<Vec<u8>> {
+    fn restamped(&self, note: Note<'_>, stamp: Stamp, correct: impl Fn(MeshMs) -> MeshMs) -> Option<Vec<u8>> {
         if let Some(entry) = boundaries::parse(&note) {
             // The stamp is part of a command's id, so each node that replaced it would make another command.
             return boundaries::restamped(&entry, stamp).filter(|_| entry.1.author == self.me);

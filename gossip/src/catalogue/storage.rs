@@ -266,9 +266,9 @@ pub(super) fn parse_forget_after(seconds: [u8; 4]) -> Duration {
 mod tests {
     use super::*;
     use crate::{About, MemberState, Peer};
-    use bruit_wire::Capability;
+    use bruit_wire::{Capability, WallMs};
 
-    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(1_800_000_000_000) };
 
     #[test]
     fn a_node_can_do_what_its_present_note_says() {
@@ -284,7 +284,7 @@ mod tests {
                 state: MemberState::Down,
                 about,
                 rtt: None,
-                since_ms: 0,
+                since_ms: WallMs::ZERO,
             }]);
             [view.can(node, Capability::ImpliedHomes), view.lacks(node, Capability::ImpliedHomes)]
         };
@@ -394,7 +394,8 @@ mod tests {
         let seen = |catalogue: &Catalogue, generation| {
             let peer =
                 Peer { id: node, generation, renewal: 0, gossip: ([127, 0, 0, 1], 1).into(), mesh_port: 2 };
-            let member = Member { peer, state: MemberState::Alive, about: None, rtt: None, since_ms: 0 };
+            let member =
+                Member { peer, state: MemberState::Alive, about: None, rtt: None, since_ms: WallMs::ZERO };
             let view = catalogue.view(vec![member]);
             (view.storage(node), view.serves_itself(node))
         };

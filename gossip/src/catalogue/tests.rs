@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
+use bruit_wire::WallMs;
+
 use super::*;
 use crate::{Heard, MemberState, Payload, Peer};
 
@@ -26,7 +28,7 @@ pub(super) struct Node {
 }
 
 pub(super) fn now(ms: u64) -> Now {
-    Now { elapsed: Duration::from_millis(ms), wall_ms: WALL_MS + ms }
+    Now { elapsed: Duration::from_millis(ms), wall_ms: WallMs(WALL_MS + ms) }
 }
 
 /// Parse `t` or `t/c`.
@@ -122,7 +124,7 @@ impl Node {
     pub(super) fn member(&self) -> Member {
         let gossip: SocketAddr = ([127, 0, 0, 1], self.id.bits() as u16).into();
         let peer = Peer { id: self.id, generation: self.generation, renewal: 0, gossip, mesh_port: 1 };
-        Member { peer, state: MemberState::Alive, about: None, rtt: None, since_ms: 0 }
+        Member { peer, state: MemberState::Alive, about: None, rtt: None, since_ms: WallMs::ZERO }
     }
 
     pub(super) fn obey(&mut self, now: Now) {

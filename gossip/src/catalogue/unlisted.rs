@@ -68,7 +68,7 @@ fn prefix(node: NodeId) -> Vec<u8> {
 /// Until when a node is awaited, if the note is about that.
 pub(super) fn awaited_until(note: &Note<'_>) -> Option<Stamp> {
     let Key { down_for_ms, forget_after, .. } = Key::parse(note.key)?;
-    Some(Stamp::at(note.stamp.ms().saturating_sub(down_for_ms) + forget_after.as_millis() as u64))
+    Some(Stamp::at(note.stamp.ms().minus(down_for_ms).plus(forget_after.as_millis() as u64)))
 }
 
 impl Catalogue {
@@ -96,14 +96,14 @@ impl Catalogue {
 
     /// The unlisted nodes that are still awaited.
     pub(crate) fn unlisted(&self, now: Now) -> impl Iterator<Item = Unlisted> {
-        let now_ms = self.clock.wall_ms(now);
+        let now_ms = self.clock.time_ms(now);
         // A wall clock that jumps ahead does not move the beginning.
         self.notes.unlisted.range((self.ago(now, 0), Bytes::new())..).filter_map(move |(_, key)| {
             let (stamp, key) = (self.stamp_of(key)?, Key::parse(key)?);
             (self.stamp_of(&gone_key(key.node))? == stamp).then(|| Unlisted {
                 node: key.node,
                 host: String::from_utf8_lossy(key.host).into_owned(),
-                down_for_ms: now_ms.saturating_sub(stamp.ms()).saturating_add(key.down_for_ms),
+                down_for_ms: now_ms.since(stamp.ms()).saturating_add(key.down_for_ms),
             })
         })
     }

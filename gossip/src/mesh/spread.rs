@@ -5,7 +5,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, WallMs};
 use bytes::Bytes;
 use foca::{Member, State};
 use rand::{RngExt as _, seq::IteratorRandom as _};
@@ -261,7 +261,7 @@ impl Mesh {
 
     /// Return when a channel with a slow rate has last delivered a message, in ms since 1970.
     #[must_use]
-    pub fn last_delivery(&self, topic: &TopicName, channel: &ChannelName) -> Option<u64> {
+    pub fn last_delivery(&self, topic: &TopicName, channel: &ChannelName) -> Option<WallMs> {
         self.catalogue.last_delivery(topic, channel)
     }
 

@@ -8,7 +8,7 @@ mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_wire::TopicName;
+use bruit_wire::{TopicName, WallMs};
 
 use super::*;
 use crate::{Command, LocalChange, LocalWhat, Name};
@@ -89,7 +89,7 @@ impl Net {
     }
 
     const fn clock(&self) -> Now {
-        Now { elapsed: self.now, wall_ms: 1_700_000_000_000 + self.now.as_millis() as u64 }
+        Now { elapsed: self.now, wall_ms: WallMs(1_700_000_000_000 + self.now.as_millis() as u64) }
     }
 
     fn start(&mut self, node: u64, generation: u64) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use bruit_wire::WallMs;
 use proptest::prelude::*;
 
 use super::*;
@@ -198,7 +199,7 @@ fn a_node_is_heard_beside_its_copy() {
 fn a_node_is_heard_however_often_it_starts() {
     let (mut identity, mut b) = (Identity::first(A.bits()), sealer(B));
     for start in 0..20 {
-        identity = identity.restarted(1_798_000_000_000 + start);
+        identity = identity.restarted(WallMs(1_798_000_000_000 + start));
         let mut a = Sealer::new("bruit", &keyring(1), A, identity.generation, start as u32);
         assert!(open(&mut b, &seal(&mut a, b"x")).is_ok(), "start {start}");
     }

@@ -9,6 +9,7 @@ use std::{
 
 use bruit_gossip::{About, Command, LocalChange, LocalWhat, Name, NodeId, Now, Peer, View};
 use bruit_machine::dice::mix;
+use bruit_wire::WallMs;
 use bytes::Bytes;
 
 use super::{
@@ -323,7 +324,7 @@ impl<S> Process<S> {
 pub fn now(at: Duration, born: Duration, wall_error: i64) -> Now {
     let wall =
         i64::try_from(at.as_millis()).unwrap_or(i64::MAX).saturating_add(EPOCH_MS).saturating_add(wall_error);
-    Now { elapsed: at.saturating_sub(born), wall_ms: u64::try_from(wall).unwrap_or(0) }
+    Now { elapsed: at.saturating_sub(born), wall_ms: WallMs(u64::try_from(wall).unwrap_or(0)) }
 }
 
 /// When simulations begin, milliseconds since 1970: 1 January 2026.
@@ -331,7 +332,7 @@ const EPOCH_MS: i64 = 1_767_225_600_000;
 
 #[cfg(test)]
 mod tests {
-    use bruit_wire::{ChannelName, TopicName};
+    use bruit_wire::{ChannelName, TopicName, WallMs};
 
     use super::*;
 
@@ -384,6 +385,6 @@ mod tests {
     fn clocks_are_apart() {
         let now = now(Duration::from_secs(5), Duration::from_secs(3), -1_000);
         assert_eq!(now.elapsed, Duration::from_secs(2));
-        assert_eq!(now.wall_ms, 1_767_225_604_000);
+        assert_eq!(now.wall_ms, WallMs(1_767_225_604_000));
     }
 }

@@ -54,7 +54,7 @@ impl Versions {
     fn say_more(&self, datagram: &Bytes) -> Bytes {
         let turn = self.now.elapsed.as_secs().min(15) / 3;
         let value = if self.me.bits().is_multiple_of(3) && turn == 5 { "" } else { "value" };
-        let stamp = (self.now.wall_ms - self.now.elapsed.as_millis() as u64 + turn * 3_000) << 16;
+        let stamp = (self.now.wall_ms.0 - self.now.elapsed.as_millis() as u64 + turn * 3_000) << 16;
         let mut note = [&stamp.to_le_bytes()[..], &[9, 3], &self.me.bits().to_le_bytes()].concat();
         note.extend_from_slice(value.as_bytes());
         note.splice(0..0, crc32fast::hash(&note).to_le_bytes());

@@ -1,5 +1,7 @@
 //! The life of names, and of what nodes hold under them.
 
+use bruit_wire::WallMs;
+
 use super::*;
 
 const LIMIT: usize = 1 << 20;
@@ -339,7 +341,7 @@ fn a_deleted_name_is_forgotten_after_90_days_however_the_wall_clock_jumps() {
     let mut node = Node::new(1);
     node.make(now(0), &name("t"));
     node.delete(now(1), &name("t"));
-    let jumped = Now { elapsed: Duration::from_secs(60), wall_ms: WALL_MS + 300 * DAY };
+    let jumped = Now { elapsed: Duration::from_secs(60), wall_ms: WallMs(WALL_MS + 300 * DAY) };
     node.catalogue.tick(jumped);
     node.catalogue.tick(now(89 * DAY));
     assert!(node.view(&[]).was_deleted("t"));
@@ -353,7 +355,7 @@ fn a_clock_that_was_days_ahead_leaves_no_name_that_others_refuse() {
     const DAY: u64 = 24 * 60 * 60 * 1000;
     let mut nodes = pair();
     nodes[0].make(now(0), &name("gone"));
-    let ahead = Now { elapsed: Duration::from_millis(1), wall_ms: WALL_MS + 30 * DAY };
+    let ahead = Now { elapsed: Duration::from_millis(1), wall_ms: WallMs(WALL_MS + 30 * DAY) };
     nodes[0].make(ahead, &name("t"));
     nodes[0].delete(ahead, &name("gone"));
     for item in nodes[0].news() {

@@ -1,11 +1,13 @@
 //! Files of names that other versions wrote.
 
+use bruit_wire::WallMs;
+
 use super::*;
 
 /// What the first version saved after `gone` and `orders/gone` were deleted.
 const FIRST: &[u8] = include_bytes!("../../../../node/core/journal/golden/format-1/catalogue");
 /// A minute later.
-const THEN: Now = Now { elapsed: Duration::ZERO, wall_ms: 1_797_501_300_000 };
+const THEN: Now = Now { elapsed: Duration::ZERO, wall_ms: WallMs(1_797_501_300_000) };
 
 fn names(node: &Node) -> Vec<String> {
     let view = node.view(&[]);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bruit_http::reply::hinted;
 use bruit_queues::Counts;
+use bruit_wire::MeshMs;
 use serde_json::json;
 
 use crate::{
@@ -75,8 +76,9 @@ fn times_ms(api: &Api, name: &QueueName) -> [u64; 2] {
     let set_ms = Vec::from_iter(own.map(|policy| policy.set_ms));
     // A crash right after CreateQueue leaves the channel without a time, but its policies were saved before.
     let made_ms = mesh.made_ms(&name.in_mesh());
-    let made_ms = made_ms.filter(|ms| *ms > 0).or(set_ms.iter().copied().min()).unwrap_or(0);
-    [made_ms, set_ms.into_iter().fold(made_ms, u64::max)]
+    let made_ms =
+        made_ms.filter(|ms| *ms > MeshMs::ZERO).or(set_ms.iter().copied().min()).unwrap_or(MeshMs::ZERO);
+    [made_ms.0, set_ms.into_iter().fold(made_ms, MeshMs::max).0]
 }
 
 /// Ask all nodes anew. Autoscalers poll these figures, and those of the web UI may be seconds old.

@@ -35,6 +35,7 @@ use bruit_broker::Broker;
 use bruit_config::{Config, MeshConfig};
 use bruit_env::Env;
 use bruit_gossip::{Input, Keyring, MemberState, Mesh, NodeId, Now, Outdated, Peer, Sealer, Unlisted, View};
+use bruit_wire::WallMs;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -249,5 +250,5 @@ impl Core {
 
 /// Read both clocks. `start` is when the node started.
 pub(super) fn now(env: &Env, start: Instant) -> Now {
-    Now { elapsed: start.elapsed(), wall_ms: env.wall_ms() }
+    Now { elapsed: start.elapsed(), wall_ms: WallMs(env.wall_ms()) }
 }

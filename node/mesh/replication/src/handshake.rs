@@ -245,6 +245,8 @@ impl Replication {
                 let deleted_ms = |channel: Option<&ChannelName>| {
                     self.mesh
                         .deleted_until_ms(&Name { topic: topic.name().clone(), channel: channel.cloned() })
+                        .as_wall_assuming_no_skew()
+                        .0
                 };
                 tickets.insert(self.broker.restore(&topic, &chunk, theirs, deleted_ms));
             }

@@ -200,7 +200,8 @@ impl Replication {
         }
         self.broker.start_served_channels();
         self.broker.complete_served_channels(|topic, channel| {
-            self.mesh.owed_since(&Name::channel(topic.clone(), channel.clone()))
+            let since = self.mesh.owed_since(&Name::channel(topic.clone(), channel.clone()))?;
+            Some(since.as_wall_assuming_no_skew().0)
         });
         self.announce(state, &view);
         self.tell_risk(state, &view);

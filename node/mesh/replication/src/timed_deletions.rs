@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use bruit_broker::Missed;
 use bruit_gossip::{Name, NodeId, Removal, View};
-use bruit_wire::{ChannelName, TopicKey};
+use bruit_wire::{ChannelName, MeshMs, TopicKey};
 use tokio::time::sleep;
 
 use super::Replication;
@@ -67,7 +67,7 @@ impl Replication {
             view.was_deleted(topic.as_str()).then(|| Name::topic(topic.clone())).into_iter().chain(channels);
         let deletions =
             gone.map(|name| Removal { until_ms: self.mesh.deleted_until_ms(&name), name, is_deletion: true });
-        deletions.filter(|removal| removal.until_ms > 0).collect()
+        deletions.filter(|removal| removal.until_ms > MeshMs::ZERO).collect()
     }
 
     /// Whether such a deletion has taken a topic or channel, and it has not been made since.
@@ -75,14 +75,14 @@ impl Replication {
         let name =
             || Some(Name { topic: topic.parse().ok()?, channel: channel.map(str::parse).transpose().ok()? });
         channel.map_or(view.was_deleted(topic), |one| view.channel_was_deleted(topic, one))
-            && name().is_none_or(|name| self.mesh.deleted_until_ms(&name) > 0)
+            && name().is_none_or(|name| self.mesh.deleted_until_ms(&name) > MeshMs::ZERO)
     }
 }
 
 fn missed(removal: &Removal) -> Missed {
     Missed {
         channel: removal.name.channel.clone(),
-        until_ms: removal.until_ms,
+        until_ms: removal.until_ms.as_wall_assuming_no_skew().0,
         is_deletion: removal.is_deletion,
     }
 }

@@ -186,7 +186,8 @@ impl Coordinator {
     fn awaits_owner(&self, (topic, channel): &Queue) -> bool {
         let (view, now_ms) = (self.mesh.view(), self.env.wall_ms());
         self.mesh.absent(&view, topic.as_str(), Some(channel.as_str())).iter().any(|owner| {
-            now_ms.abs_diff(owner.since_ms) < TAKEOVER && view.failover_nodes(owner.peer.id).next().is_none()
+            now_ms.abs_diff(owner.since_ms.0) < TAKEOVER
+                && view.failover_nodes(owner.peer.id).next().is_none()
         })
     }
 

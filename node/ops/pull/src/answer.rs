@@ -20,7 +20,7 @@ use bruit_delivery::queue::leases::{Delivery, Found, Outcome};
 use bruit_env::Backoff;
 use bruit_fetch::escaped;
 use bruit_gossip::{Member, NodeId, View};
-use bruit_wire::TopicKey;
+use bruit_wire::{TopicKey, WallMs};
 use serde::{Deserialize, Serialize};
 use tokio::{
     join,
@@ -417,7 +417,7 @@ impl Pulls {
     fn why_unreached(&self, receipt: &Receipt, silent: &[Missing], view: &View) -> Unreached {
         let silent = |node| silent.iter().find(|missing| missing.at.node == node);
         let away = view.member(receipt.owner).filter(|owner| !owner.is_live());
-        let away = away.map(|owner| Missing::away(owner, self.env.wall_ms()));
+        let away = away.map(|owner| Missing::away(owner, WallMs(self.env.wall_ms())));
         Unreached(match (silent(receipt.issuer), silent(receipt.owner), away) {
             _ if self.consumers.lock().is_none() => "this node is stopping".to_owned(),
             _ if self.mesh.has_left() => "this node has left the mesh".to_owned(),

@@ -266,7 +266,7 @@ fn is_given_up(node: &NodeParts, asker: &Asker, name: &Name) -> bool {
     let mesh = &node.mesh;
     let age = Duration::from_millis(node.env.wall_ms().saturating_sub(asked_ms));
     let is_carried_out =
-        || mesh.recent_removals(age).iter().any(|it| it.name == *name && it.until_ms >= asked_ms);
+        || mesh.recent_removals(age).iter().any(|it| it.name == *name && it.until_ms.0 >= asked_ms);
     age > PATIENCE_MIN && (mesh.is_catching_up() || is_carried_out())
 }
 

@@ -23,6 +23,7 @@ use bruit_watch::watch::{
     queues::OwnRows,
     rows::TopicRow,
 };
+use bruit_wire::WallMs;
 use serde::Serialize;
 
 use crate::{error::Error, queues::Queues, sums::Sums};
@@ -157,7 +158,7 @@ impl Queues {
         let away = view.members().iter().filter(|member| !member.is_live() && member.peer.id != view.me());
         let away = away.map(|member| {
             Absent::new(
-                Missing::away(member, env.wall_ms()),
+                Missing::away(member, WallMs(env.wall_ms())),
                 awaited.contains(&member.peer.id),
                 remembered,
                 view,

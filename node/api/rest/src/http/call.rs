@@ -19,7 +19,10 @@ use bruit_http::{
 };
 use bruit_queues::{Author, Queues, Reader, messages::Reach};
 use bruit_watch::watch::{callers::Caller, team::Team};
-use bruit_wire::auth::{Grant, Scope};
+use bruit_wire::{
+    WallMs,
+    auth::{Grant, Scope},
+};
 use http::{StatusCode, request::Parts};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
@@ -188,7 +191,9 @@ impl Call {
         let view = self.state.mesh.view();
         let mut answers = self.ask(Who::All, timeout, Some(mine)).await;
         let away = view.members().iter().filter(|member| member.peer.id != view.me() && !member.is_live());
-        answers.missing.splice(..0, away.map(|member| Missing::away(member, self.state.env.wall_ms())));
+        answers
+            .missing
+            .splice(..0, away.map(|member| Missing::away(member, WallMs(self.state.env.wall_ms()))));
         reply::json(&PerNode { node: view.me(), answers })
     }
 }

@@ -9,7 +9,7 @@ use bruit_broker::millis;
 use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_gossip::{Mesh, Now, Policy, View};
 use bruit_policy::{is_route, plain_key};
-use bruit_wire::{MeshMs, WallMs};
+use bruit_wire::MeshMs;
 use parking_lot::Mutex;
 
 use super::{
@@ -38,7 +38,7 @@ impl NextView<'_> {
     /// An upper bound on the age of a change with this stamp, for as long as nobody has told its age.
     fn greatest_age_ms(&self, stamp: MeshMs) -> u64 {
         let by_contact = match self.contact {
-            LastContact::Never { since_ms } => self.now.wall_ms.saturating_sub(since_ms),
+            LastContact::Never { since_ms } => self.now.wall_ms.since(since_ms),
             LastContact::BeforeStart => millis(self.now.elapsed) + CUT_OFF_MS,
             LastContact::Ago(age_ms) => age_ms,
         };
@@ -55,7 +55,7 @@ impl NextView<'_> {
 fn is_overruled(view: &View, (pattern, key): &PolicyName, stamps: &[MeshMs]) -> bool {
     let history = view.policy_history(pattern, key);
     let is_removed_route = is_route(key) && view.policy(pattern, key).is_none();
-    !is_removed_route && !stamps.iter().any(|stamp| history.contains(stamp.0))
+    !is_removed_route && !stamps.iter().any(|stamp| history.contains(*stamp))
 }
 
 impl Changes {
@@ -79,7 +79,7 @@ impl Changes {
         let add = |list: &mut PolicyChanges, belongs: fn(&str) -> bool| {
             let policies = differing.values().filter(|it| belongs(&it.key));
             let changes = policies.filter_map(|it| self.change_of(it, next, list)).collect();
-            list.add(changes, WallMs(next.now.wall_ms));
+            list.add(changes, next.now.wall_ms);
         };
         add(routes, is_route);
         add(drops, |key| DropPolicy::named(plain_key(key)).is_some());
@@ -94,7 +94,7 @@ impl Changes {
         let views = [next.old, next.new];
         let [before, after] = views.map(|view| view.policy(pattern, key).map(|it| it.value.clone()));
         let [known, history] = views.map(|view| view.policy_history(pattern, key));
-        let first_missed = history.first_beyond(&known).map(MeshMs);
+        let first_missed = history.first_beyond(&known);
 
         // If the value stays, both sides of a partition may have set it. This node was then late until its own side did.
         let (before, followed_by, followed_by_stamp) = if before == after {
@@ -103,15 +103,15 @@ impl Changes {
                 (ours.before.clone(), Some(ours.heard_ms), None)
             } else {
                 // Our change is forgotten, as after a restart, and only its stamp is left.
-                let ours = known.last().map(MeshMs).filter(|ours| theirs < *ours)?;
+                let ours = known.last().filter(|ours| theirs < *ours)?;
                 (None, None, Some(ours))
             }
         } else {
             (before, None, None)
         };
 
-        let stamp = first_missed.or_else(|| next.mesh.policy_changed_ms(pattern, key).map(MeshMs));
-        let stamp = stamp.unwrap_or(WallMs(next.now.wall_ms).as_mesh_assuming_no_skew());
+        let stamp = first_missed.or_else(|| next.mesh.policy_changed_ms(pattern, key));
+        let stamp = stamp.unwrap_or(next.now.wall_ms.as_mesh_assuming_no_skew());
         let made = self.core.broker.moment_before(next.greatest_age_ms(stamp));
         // Copies that a removed route has made cannot be taken back, so its removal leaves nothing to make up for.
         let is_owed = after.is_some() || !is_route(key);

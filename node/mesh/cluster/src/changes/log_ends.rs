@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bruit_broker::Topic;
 use bruit_gossip::{LogEnd, NodeId};
+use bruit_wire::WallMs;
 
 use super::{Changes, barrier::commands::spread};
 
@@ -26,10 +27,10 @@ pub(crate) async fn note(changes: &Arc<Changes>, topics: Vec<Arc<Topic>>) {
             continue;
         }
 
-        let now_ms = core.env.wall_ms();
+        let now_ms = core.now().wall_ms;
         let count = topic.stats().message_count.max(topic.stored_count());
-        let last_ms = topic.exact_published_ms(end - 1).await.unwrap_or(now_ms);
-        let until_ms = now_ms.saturating_add(keep.age.unwrap_or(0)).saturating_add(REMEMBERED);
+        let last_ms = topic.exact_published_ms(end - 1).await.map_or(now_ms, WallMs);
+        let until_ms = now_ms.as_mesh_assuming_no_skew().plus(keep.age.unwrap_or(0)).plus(REMEMBERED);
         ends.push((topic.name().clone(), owner, LogEnd { end, count, last_ms, until_ms }));
     }
     if !ends.is_empty()
@@ -45,7 +46,7 @@ pub(crate) async fn note_for_absent_owners(changes: &Arc<Changes>) {
     loop {
         core.env.tick(INTERVAL).await;
         let view = core.view();
-        let restarting_since = core.env.wall_ms().saturating_sub(RESTART_MAX);
+        let restarting_since = core.now().wall_ms.minus(RESTART_MAX);
         let is_long_away = |topic: &Arc<Topic>| {
             let owner = topic.key().owner().and_then(|owner| view.member(NodeId::new(owner)));
             owner.is_none_or(|owner| owner.since_ms < restarting_since) && core.answers_for(topic)

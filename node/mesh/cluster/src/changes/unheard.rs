@@ -7,7 +7,6 @@ use std::{collections::BTreeMap, mem::take, sync::atomic::Ordering::Relaxed, tim
 use bruit_broker::millis;
 use bruit_gossip::{FORGET_AFTER_MAX, MemberState, NodeId, Now, REMEMBERED, Seniority, View};
 use bruit_policy::Keep;
-use bruit_wire::WallMs;
 
 use super::{
     Changes,
@@ -65,7 +64,7 @@ fn absentees(core: &Core, view: &View, now: Now) -> Vec<Absentee> {
     let members = view.members().iter().filter(|it| it.state != MemberState::Alive).map(|it| Absentee {
         node: it.peer.id,
         state: it.state,
-        for_ms: now.wall_ms.saturating_sub(it.since_ms),
+        for_ms: now.wall_ms.since(it.since_ms),
         is_given_up: core.state.lock().mesh.stays_written_off(it.peer.id),
     });
     let unlisted = core.unlisted().into_iter().map(|it| Absentee {
@@ -121,7 +120,7 @@ impl Contact {
         let others = out_of_reach.into_iter().filter(|node| is_seeking || *node != core.id());
         core.broker.note_out_of_reach(others.map(NodeId::bits).collect(), PARTED);
         let last = |age_ms: u64| Keep { age: Some(age_ms + UNNOTICED_MS), bytes: None };
-        let since = |from| last(WallMs(now.wall_ms).since(from));
+        let since = |from| last(now.wall_ms.since(from));
         let [for_routes, for_drops] = changes.late_lists().map(|list| list.lock().owed_from_ms().map(since));
         let silent_ms = self.review_silence(core, &away, now, is_deaf);
         *changes.partition.lock() = silent_ms.and_then(|ms| self.review_partition(core, &view, now, ms));

@@ -4,7 +4,7 @@
 
 use bruit_broker::Topic;
 use bruit_gossip::{Member, Name, NodeId, View};
-use bruit_wire::TopicKey;
+use bruit_wire::{MeshMs, TopicKey};
 
 use super::Core;
 
@@ -13,14 +13,14 @@ impl Core {
         self.state.lock().mesh.was_written_off(node)
     }
 
-    pub(crate) fn made_ms(&self, name: &Name) -> Option<u64> {
+    pub(crate) fn made_ms(&self, name: &Name) -> Option<MeshMs> {
         self.state.lock().mesh.made_ms(name)
     }
 
-    /// When a name or its topic was last deleted; 0 if nobody remembers, or the deletion has positions.
-    pub(crate) fn deleted_until_ms(&self, name: &Name) -> u64 {
+    /// When a name or its topic was last deleted; zero if nobody remembers, or the deletion has positions.
+    pub(crate) fn deleted_until_ms(&self, name: &Name) -> MeshMs {
         let mesh = &self.state.lock().mesh;
-        if mesh.was_deleted_at_positions(name) { 0 } else { mesh.deleted_ms(name) }
+        if mesh.was_deleted_at_positions(name) { MeshMs::ZERO } else { mesh.deleted_ms(name) }
     }
 
     /// Whether a name was made and not deleted since. The view may not show that yet.

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bruit_gossip::{NodeId, Now, Sealer};
+use bruit_wire::WallMs;
 
 /// Most addresses and processes that are remembered.
 const REMEMBERED_MAX: usize = 4096;
@@ -25,7 +26,7 @@ pub struct Namesake {
 pub(crate) struct Clones {
     pub(crate) host: String,
     /// See [`bruit_gossip::Claim::member_since`].
-    pub(crate) member_since: Option<u64>,
+    pub(crate) member_since: Option<WallMs>,
     /// This process's token, and what seals under it. Few nodes ever need them.
     pub(crate) voice: Option<(u64, Sealer)>,
     /// When each address was last sent something about an id.
@@ -40,7 +41,7 @@ pub(crate) struct Clones {
 }
 
 impl Clones {
-    pub(crate) fn new(host: &str, member_since: Option<u64>) -> Self {
+    pub(crate) fn new(host: &str, member_since: Option<WallMs>) -> Self {
         Self { host: host.to_owned(), member_since, ..Self::default() }
     }
 

@@ -178,13 +178,15 @@ impl TurnedAway {
 
 #[cfg(test)]
 mod tests {
+    use bruit_wire::WallMs;
+
     use super::*;
 
     const MEMBER: NodeId = NodeId::new(1);
     const STRANGER: NodeId = NodeId::new(2);
 
     fn at(seconds: u64) -> Now {
-        Now { elapsed: Duration::from_secs(seconds), wall_ms: 0 }
+        Now { elapsed: Duration::from_secs(seconds), wall_ms: WallMs(0) }
     }
 
     fn port(port: u16) -> SocketAddr {

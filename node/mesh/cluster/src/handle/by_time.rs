@@ -1,6 +1,7 @@
 //! Creations and removals that take no barrier, and so [go by their time](crate::changes::by_time).
 
 use bruit_gossip::{Input, Member, MemberState, Name, Removal};
+use bruit_wire::MeshMs;
 
 use super::MeshHandle;
 use crate::changes::by_time;
@@ -34,14 +35,14 @@ impl MeshHandle {
         self.core.state.lock().mesh.removals_since(since)
     }
 
-    /// The time up to which the last deletion of a name or its topic takes messages; 0 if it goes by positions.
-    pub fn deleted_until_ms(&self, name: &Name) -> u64 {
+    /// The time up to which the last deletion of a name or its topic takes messages; zero if it goes by positions.
+    pub fn deleted_until_ms(&self, name: &Name) -> MeshMs {
         self.core.deleted_until_ms(name)
     }
 
-    /// Since when a channel without positions is owed messages, in milliseconds since 1970. A seed that new nodes are waiting
+    /// Since when a channel without positions is owed messages. A seed that new nodes are waiting
     /// for may have had it all along.
-    pub fn owed_since(&self, name: &Name) -> Option<u64> {
+    pub fn owed_since(&self, name: &Name) -> Option<MeshMs> {
         let made_ms = by_time::made_ms(&self.core, name)?;
         Some(if self.membership.lateness(|it, now| it.is_waiting(now)) {
             self.deleted_until_ms(name)

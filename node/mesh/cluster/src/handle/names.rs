@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bruit_broker::Topic;
 use bruit_gossip::{Input, Name, NodeId, Order, Seniority, Verb};
 use bruit_journal::{admission::Refused, ranges::RangeSet};
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, MeshMs, TopicName};
 
 use super::MeshHandle;
 use crate::{
@@ -90,12 +90,12 @@ impl MeshHandle {
     }
 
     /// When a name, or its topic, was last deleted, in milliseconds since 1970; 0 if nobody remembers.
-    pub fn deleted_ms(&self, name: &Name) -> u64 {
+    pub fn deleted_ms(&self, name: &Name) -> MeshMs {
         self.core.state.lock().mesh.deleted_ms(name)
     }
 
     /// When a name that exists was made, in milliseconds since 1970.
-    pub fn made_ms(&self, name: &Name) -> Option<u64> {
+    pub fn made_ms(&self, name: &Name) -> Option<MeshMs> {
         self.core.made_ms(name)
     }
 

@@ -37,7 +37,7 @@ impl MeshHandle {
     /// How many ms ago that was last said. A time that lies ahead of this node's clock counts as now.
     pub fn since_delivery(&self, topic: &TopicName, channel: &ChannelName) -> Option<u64> {
         let at_ms = self.core.state.lock().mesh.last_delivery(topic, channel)?;
-        Some(self.core.env.wall_ms().saturating_sub(at_ms))
+        Some(self.core.now().wall_ms.since(at_ms))
     }
 
     /// Note that all copies of these owners are finished, and wait until the live nodes have heard of that.

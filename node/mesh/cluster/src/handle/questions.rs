@@ -32,7 +32,7 @@ impl MeshHandle {
     pub fn away(&self, who: Who<'_>) -> Vec<Missing> {
         let view = self.view();
         let (_, away) = who.members(&self.core, &view);
-        away.into_iter().map(|member| Missing::away(member, self.core.env.wall_ms())).collect()
+        away.into_iter().map(|member| Missing::away(member, self.core.now().wall_ms)).collect()
     }
 
     /// Ask other nodes concurrently. A node that no longer has the queue in question is neither an answer nor missing.
@@ -68,7 +68,7 @@ impl MeshHandle {
 
         let mut answers = self.request(Who::Only(&asked), request, timeout).await;
         answers.missing.retain(|it| expected.contains(&it.at.node));
-        answers.missing.splice(..0, away.into_iter().map(|it| Missing::away(it, self.core.env.wall_ms())));
+        answers.missing.splice(..0, away.into_iter().map(|it| Missing::away(it, self.core.now().wall_ms)));
         answers
     }
 

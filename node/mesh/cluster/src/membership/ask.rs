@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
 
 use bruit_env::BoxFut;
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
-use bruit_wire::{human::age, peer::Purpose};
+use bruit_wire::{WallMs, human::age, peer::Purpose};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
@@ -132,9 +132,9 @@ impl fmt::Display for NodeName {
 
 impl Missing {
     /// A member that is down or has left.
-    pub fn away(member: &Member, now_ms: u64) -> Self {
+    pub fn away(member: &Member, now_ms: WallMs) -> Self {
         let state = if member.state == MemberState::Left { "away" } else { "down" };
-        let why = format!("{state} for {}", age(now_ms.saturating_sub(member.since_ms)));
+        let why = format!("{state} for {}", age(now_ms.since(member.since_ms)));
         Self { at: NodeName::of(member), why }
     }
 }
@@ -186,7 +186,7 @@ pub(crate) async fn ask_and_read<T>(
     let (mut asked, away) = who.members(core, &view);
     asked.retain(|member| member.peer.id != view.me());
     let mut raw = ask_raw(membership, asked.iter().map(|member| member.peer).collect(), question).await;
-    let missing = away.into_iter().map(|member| Missing::away(member, core.env.wall_ms()));
+    let missing = away.into_iter().map(|member| Missing::away(member, core.now().wall_ms));
     let mut answers = Answers { nodes: Vec::new(), missing: missing.collect() };
     for at in asked.into_iter().map(NodeName::of) {
         match raw.remove(&at.node).and_then(|answer| answer.and_then(|it| decode(it, read)).transpose()) {

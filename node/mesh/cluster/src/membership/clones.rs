@@ -6,6 +6,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bruit_gossip::{Claim, CloneDatagram, Input, NodeId, Now, Precedence, SealError, Sealer};
+use bruit_wire::WallMs;
 
 use super::Membership;
 use crate::core::{Core, Machine, Namesake};
@@ -121,7 +122,9 @@ impl Lookout<'_> {
             token: *token,
             echo: 0,
             // A node that was alone has never joined anybody, but comes before the clones that are sent to join it.
-            member_since: clones.member_since.or((!self.core.config.has_seeds()).then_some(u64::MAX - 1)),
+            member_since: clones
+                .member_since
+                .or((!self.core.config.has_seeds()).then_some(WallMs(u64::MAX - 1))),
             generation: Some(generation),
             host: clones.host.clone(),
         })

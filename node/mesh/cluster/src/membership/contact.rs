@@ -22,14 +22,14 @@ pub(crate) fn hear(membership: &Membership, event: &Event) {
             membership.silent.lock().remove(&peer.id);
             before.filter(|was| !was.is_live()).map(|was| was.since_ms).or_else(|| {
                 let was = core.unlisted().into_iter().find(|it| it.node == peer.id)?;
-                Some(core.env.wall_ms().saturating_sub(was.down_for_ms))
+                Some(core.now().wall_ms.minus(was.down_for_ms))
             })
         }
         Event::Revived(_) => {
             if let Some(pool) = &core.pool {
                 pool.check_links();
             }
-            Some(core.env.wall_ms())
+            Some(core.now().wall_ms)
         }
         Event::Suspected(_) => return membership.lateness(|it, now| it.suspect(now)),
         _ => return,
@@ -46,7 +46,7 @@ pub(crate) fn got_names(membership: &Membership, now: Now) {
         let live = view.members().iter().filter(|member| member.is_live());
         let seniority = |member: &Member| match view.storage(member.peer.id) {
             Some(storage) => storage.seniority,
-            None if now.wall_ms < member.since_ms + INTRODUCED_MS => Seniority::New,
+            None if now.wall_ms < member.since_ms.plus(INTRODUCED_MS) => Seniority::New,
             None => Seniority::Established,
         };
         let members = Vec::from_iter(live.map(|member| (member.peer.id, seniority(member))));

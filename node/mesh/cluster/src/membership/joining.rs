@@ -15,6 +15,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::millis;
 use bruit_gossip::{Boundary, NodeId, Now, Seniority};
+use bruit_wire::WallMs;
 
 use super::{
     lateness::{Lateness, UNNOTICED_MS},
@@ -49,7 +50,7 @@ pub(crate) enum LastContact {
     /// It may have been cut off when it stopped.
     BeforeStart,
     /// Any channel may be older than the messages since this time of its own clock.
-    Never { since_ms: u64 },
+    Never { since_ms: WallMs },
 }
 
 /// A stretch of time since the start in which some member was out of reach.
@@ -133,7 +134,7 @@ impl Joining {
 
     pub(crate) fn last_contact(&self, now: Now) -> LastContact {
         if self.lateness.is_mending(now) {
-            return LastContact::Never { since_ms: 0 };
+            return LastContact::Never { since_ms: WallMs::ZERO };
         }
         let since = self.trouble_since(now.elapsed).unwrap_or(now.elapsed);
         debug_assert!(since <= now.elapsed);
@@ -171,11 +172,13 @@ impl PreviousLife {
 
 #[cfg(test)]
 mod tests {
+    use bruit_wire::WallMs;
+
     use super::*;
 
     fn at(seconds: u64) -> Now {
         // The wall clock plays no part.
-        Now { elapsed: Duration::from_secs(seconds), wall_ms: 0 }
+        Now { elapsed: Duration::from_secs(seconds), wall_ms: WallMs(0) }
     }
 
     fn member() -> Joining {

@@ -31,6 +31,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use bruit_gossip::{NodeId, Now, Seniority};
+use bruit_wire::{MeshMs, WallMs};
 
 /// For how long after a node has come its news may be old.
 pub(crate) const CATCHING_UP: Duration = Duration::from_secs(15);
@@ -56,16 +57,16 @@ const _: () = assert!(UNNOTICED_MS + PARTED_MS <= CUT_OFF_MS);
 /// Since when this node may have missed news.
 #[derive(Debug, Default)]
 pub(crate) struct Lateness {
-    /// Since when the node may lack names, in milliseconds since 1970, if it has a mesh whose names it has yet to get.
-    waiting_since: Option<u64>,
+    /// Since when the node may lack names, if it has a mesh whose names it has yet to get.
+    waiting_since: Option<WallMs>,
     /// Since when the node has been looking for its mesh, if it has never had its names.
-    new_since: Option<u64>,
+    new_since: Option<WallMs>,
     /// When it stops being new at the latest, by the monotonic clock.
     new_until: Duration,
     /// Until when what arrives may be old, and since when it may have been missed.
-    catching_up: Option<(Duration, u64)>,
+    catching_up: Option<(Duration, WallMs)>,
     /// When a member last came.
-    met_ms: u64,
+    met_ms: WallMs,
     /// Until when news may be held up by a member that has not answered.
     doubted_until: Duration,
     company: Company,
@@ -92,25 +93,25 @@ enum Company {
 
 impl Lateness {
     /// For a node that has been looking for its mesh `since` some time, and has never had its names.
-    pub(crate) fn of_new_node(since: u64) -> Self {
+    pub(crate) fn of_new_node(since: WallMs) -> Self {
         let new_until = Duration::from_millis(NEW_FOR_MS);
         Self { waiting_since: Some(since), new_since: Some(since), new_until, ..Self::default() }
     }
 
     /// For one that has met other new nodes, and has started again since.
-    pub(crate) fn of_waiting_node(since: u64) -> Self {
+    pub(crate) fn of_waiting_node(since: WallMs) -> Self {
         Self { company: Company::Waiting, ..Self::of_new_node(since) }
     }
 
     /// Deduct the time for which earlier processes have looked. Setting the wall clock changes nothing after that.
     pub(crate) fn started(self, now: Now) -> Self {
-        let spent_ms = self.new_since.map_or(0, |since| now.wall_ms.saturating_sub(since));
+        let spent_ms = self.new_since.map_or(0, |since| now.wall_ms.since(since));
         Self { new_until: self.new_until.saturating_sub(Duration::from_millis(spent_ms)), ..self }
     }
 
     /// For a member of a mesh that has just started again.
     pub(crate) fn of_member(now: Now) -> Self {
-        Self { waiting_since: Some(now.wall_ms.saturating_sub(CUT_OFF_MS)), ..Self::default() }
+        Self { waiting_since: Some(now.wall_ms.minus(CUT_OFF_MS)), ..Self::default() }
     }
 
     /// Note that the start has found the journal damaged. A channel whose record is gone comes back from the catalogue like
@@ -182,25 +183,25 @@ impl Lateness {
             || (now.elapsed < self.provisional_until && self.recently_new_since(now).is_some())
     }
 
-    fn recently_new_since(&self, now: Now) -> Option<u64> {
+    fn recently_new_since(&self, now: Now) -> Option<WallMs> {
         self.new_since.filter(|_| now.elapsed < self.new_until)
     }
 
     /// Note that a member has come. One that was `down_since` some time has been out of touch, and a new one was not in
     /// this mesh before.
-    pub(crate) fn met(&mut self, now: Now, down_since: Option<u64>) {
+    pub(crate) fn met(&mut self, now: Now, down_since: Option<WallMs>) {
         self.met_ms = now.wall_ms;
         if down_since.is_some() {
             self.doubted_until = now.elapsed + CATCHING_UP;
         }
-        let since = down_since.map_or(now.wall_ms, |since| since.saturating_sub(UNNOTICED_MS));
+        let since = down_since.map_or(now.wall_ms, |since| since.minus(UNNOTICED_MS));
         self.catch_up(now, self.new_since(now).unwrap_or(since).min(since));
     }
 
     /// Note that a member does not answer, or that this node has not. News may come late even if nobody is marked down.
     pub(crate) fn suspect(&mut self, now: Now) {
         self.doubted_until = now.elapsed + CATCHING_UP;
-        self.catch_up(now, now.wall_ms.saturating_sub(UNNOTICED_MS));
+        self.catch_up(now, now.wall_ms.minus(UNNOTICED_MS));
     }
 
     /// While a member has lately not answered: how old a channel may be that this node has yet to hear of.
@@ -208,7 +209,7 @@ impl Lateness {
         (now.elapsed < self.doubted_until).then_some(UNNOTICED_MS)
     }
 
-    fn catch_up(&mut self, now: Now, since: u64) {
+    fn catch_up(&mut self, now: Now, since: WallMs) {
         let before = self.missed_since(now);
         self.catching_up = Some((now.elapsed + CATCHING_UP, before.unwrap_or(since).min(since)));
         debug_assert!(
@@ -218,44 +219,45 @@ impl Lateness {
     }
 
     /// If news that arrives now may be old: since when a channel that it names should have got this node's messages.
-    pub(crate) fn missed_since(&self, now: Now) -> Option<u64> {
+    pub(crate) fn missed_since(&self, now: Now) -> Option<WallMs> {
         self.waiting_since
             .or(self.catching_up.filter(|(until, _)| now.elapsed < *until).map(|(_, since)| since))
     }
 
     /// If a channel that was `made_ms` arrives late: since when it should have got this node's messages.
-    pub(crate) fn owed_since(&self, now: Now, made_ms: u64) -> Option<u64> {
+    pub(crate) fn owed_since(&self, now: Now, made_ms: MeshMs) -> Option<WallMs> {
+        let made_ms = made_ms.as_wall_assuming_no_skew();
         if self.is_mending(now) {
             return Some(made_ms);
         }
         // Gossip may have lost the news without any sign of trouble. If a clock is wrong instead, the channel only gets more.
-        let is_old = made_ms < now.wall_ms.saturating_sub(PROMPT_MS);
-        let missed_since =
-            self.missed_since(now).or(is_old.then(|| now.wall_ms.saturating_sub(UNNOTICED_MS)))?;
+        let is_old = made_ms < now.wall_ms.minus(PROMPT_MS);
+        let missed_since = self.missed_since(now).or(is_old.then(|| now.wall_ms.minus(UNNOTICED_MS)))?;
         Some(made_ms.max(missed_since))
     }
 
     /// Since when a new node has been accepting messages that the mesh's channels may still have to get.
-    pub(crate) fn new_since(&self, now: Now) -> Option<u64> {
+    pub(crate) fn new_since(&self, now: Now) -> Option<WallMs> {
         let is_behind = self.missed_since(now).is_some() || self.is_provisional(now);
         self.recently_new_since(now).filter(|_| is_behind)
     }
 
     /// Whether a deletion that was made at `deleted_ms` arrives late.
-    pub(crate) fn is_late(&self, now: Now, deleted_ms: u64) -> bool {
+    pub(crate) fn is_late(&self, now: Now, deleted_ms: MeshMs) -> bool {
         self.missed_since(now).is_some()
-            && deleted_ms < now.wall_ms.saturating_sub(PROMPT_MS).max(self.met_ms)
+            && deleted_ms.as_wall_assuming_no_skew() < now.wall_ms.minus(PROMPT_MS).max(self.met_ms)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use Seniority::{Established, MissesSeed, New};
+    use bruit_wire::WallMs;
 
     use super::*;
 
     fn at(seconds: u64) -> Now {
-        Now { elapsed: Duration::from_secs(seconds), wall_ms: 1_000_000 + seconds * 1000 }
+        Now { elapsed: Duration::from_secs(seconds), wall_ms: WallMs(1_000_000 + seconds * 1000) }
     }
 
     #[test]
@@ -281,7 +283,7 @@ mod tests {
 
     #[test]
     fn the_hour_goes_on_after_a_restart_and_ignores_a_step_of_the_clock() {
-        let lateness = Lateness::of_new_node(at(0).wall_ms - 600_000).started(at(0));
+        let lateness = Lateness::of_new_node(at(0).wall_ms.minus(600_000)).started(at(0));
         let is_new = |time| lateness.new_since(Now { wall_ms: at(90_000).wall_ms, ..at(time) }).is_some();
         assert_eq!([2999, 3000].map(is_new), [true, false]);
     }
@@ -316,7 +318,7 @@ mod tests {
         assert_eq!(lateness.missed_since(at(100)), None, "among themselves they are in touch");
         lateness.met(at(101), None);
         hear(&mut lateness, 101, &[MissesSeed, New, Established]);
-        assert_eq!(lateness.owed_since(at(102), 0), Some(at(0).wall_ms));
+        assert_eq!(lateness.owed_since(at(102), MeshMs::ZERO), Some(at(0).wall_ms));
 
         hear(&mut lateness, 102, &[MissesSeed, New]);
         assert_eq!((lateness.is_waiting(at(102)), lateness.seniority(at(102), true)), (false, Established));
@@ -339,11 +341,17 @@ mod tests {
     #[test]
     fn another_mesh_has_missed_nothing_but_its_deletions_are_old() {
         let mut lateness = Lateness::default();
-        assert!(!lateness.is_late(at(900), at(5).wall_ms), "in touch, an old stamp is a wrong clock");
+        assert!(
+            !lateness.is_late(at(900), at(5).wall_ms.as_mesh_assuming_no_skew()),
+            "in touch, an old stamp is a wrong clock"
+        );
         lateness.met(at(900), None);
         assert_eq!(lateness.missed_since(at(901)), Some(at(900).wall_ms));
-        assert!(lateness.is_late(at(901), at(5).wall_ms) && !lateness.is_late(at(901), at(901).wall_ms));
-        assert!(lateness.is_late(at(900), at(900).wall_ms - 1));
+        assert!(
+            lateness.is_late(at(901), at(5).wall_ms.as_mesh_assuming_no_skew())
+                && !lateness.is_late(at(901), at(901).wall_ms.as_mesh_assuming_no_skew())
+        );
+        assert!(lateness.is_late(at(900), at(900).wall_ms.minus(1).as_mesh_assuming_no_skew()));
     }
 
     #[test]
@@ -358,23 +366,24 @@ mod tests {
     fn after_damage_a_channel_of_any_age_is_owed_all_its_messages() {
         let mut lateness = Lateness::default();
         lateness.found_damage(at(100));
-        let owed = |now| lateness.owed_since(at(now), at(10).wall_ms);
+        let owed = |now| lateness.owed_since(at(now), at(10).wall_ms.as_mesh_assuming_no_skew());
         assert_eq!([owed(100), owed(200)], [Some(at(10).wall_ms), Some(at(170).wall_ms)]);
     }
 
     #[test]
     fn a_channel_is_owed_the_messages_since_it_was_made_unless_it_comes_at_once() {
-        let owed = |made| Lateness::default().owed_since(at(100), at(made).wall_ms);
+        let owed =
+            |made| Lateness::default().owed_since(at(100), at(made).wall_ms.as_mesh_assuming_no_skew());
         assert_eq!([owed(99), owed(96), owed(10)], [None, Some(at(96).wall_ms), Some(at(70).wall_ms)]);
     }
 
     #[test]
     fn a_deletion_may_be_late_after_a_partition_that_marked_nobody_down() {
         let mut lateness = Lateness::default();
-        assert!(!lateness.is_late(at(104), at(100).wall_ms));
+        assert!(!lateness.is_late(at(104), at(100).wall_ms.as_mesh_assuming_no_skew()));
         lateness.suspect(at(101));
-        assert!(lateness.is_late(at(104), at(100).wall_ms));
-        assert!(!lateness.is_late(at(104), at(104).wall_ms));
+        assert!(lateness.is_late(at(104), at(100).wall_ms.as_mesh_assuming_no_skew()));
+        assert!(!lateness.is_late(at(104), at(104).wall_ms.as_mesh_assuming_no_skew()));
         assert_eq!([115, 116].map(|time| lateness.doubted_ms(at(time))), [Some(30_000), None]);
     }
 }

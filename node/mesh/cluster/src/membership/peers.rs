@@ -10,7 +10,7 @@ use std::{
 use bruit_config::MeshConfig;
 use bruit_env::Env;
 use bruit_gossip::{Keyring, Member, MemberState, Mesh, Now, Seniority};
-use bruit_wire::Endpoint;
+use bruit_wire::{Endpoint, WallMs};
 
 use super::{
     Membership,
@@ -46,10 +46,10 @@ pub(crate) struct Peers {
     /// Whether it has started without an address since, and so may have taken messages on any host.
     pub(crate) was_offline: bool,
     /// When it first joined its mesh from there, in milliseconds since 1970.
-    pub(crate) member_since: Option<u64>,
+    pub(crate) member_since: Option<WallMs>,
     /// When the node first looked for its mesh, in milliseconds since 1970, if it has never had names that an established
     /// node vouches for.
-    pub(crate) new_since: Option<u64>,
+    pub(crate) new_since: Option<WallMs>,
     /// Whether it had no topic then, so that all its messages are later, whatever their stamps.
     began_empty: bool,
     /// The settings under which it has known them. Files from before 0.6.0 lack this.
@@ -103,7 +103,7 @@ pub(crate) async fn save(membership: &Membership, to_recall: &[Known], saved: &m
         view.storage(member.peer.id).map_or_else(earlier, |disk| disk.holds_copies)
             && member.about.as_ref().is_none_or(|about| about.tcp_port != 0)
     };
-    let known = others.map(|it| Known::of(it, keeps_copies(it), core.env.wall_ms())).chain(unheard_of);
+    let known = others.map(|it| Known::of(it, keeps_copies(it), core.now().wall_ms)).chain(unheard_of);
     let alive = view.members().iter().filter(|member| {
         member.peer.id != core.id() && matches!(member.state, MemberState::Alive | MemberState::Suspect)
     });
@@ -170,7 +170,7 @@ impl Peers {
             Some(since) => Lateness::of_waiting_node(since),
             None => Lateness::of_member(now),
         };
-        let lowest_stamp = self.new_since.map(|since| if self.began_empty { 0 } else { since });
+        let lowest_stamp = self.new_since.map(|since| if self.began_empty { WallMs::ZERO } else { since });
         let contact =
             lowest_stamp.map_or(LastContact::BeforeStart, |since_ms| LastContact::Never { since_ms });
         let stage = if config.gossip_address.is_some() { Stage::Seeking } else { Stage::Alone };
@@ -206,7 +206,7 @@ impl Peers {
         if !self.members.is_empty() || self.new_since.is_some() {
             return;
         }
-        self.new_since = Some(env.wall_ms());
+        self.new_since = Some(WallMs(env.wall_ms()));
         self.began_empty = is_empty;
         if let Err(error) = env.disk.replace_small(dir, PEERS, self.text().as_bytes()).await {
             tracing::warn!("cannot note in {} that this node is new: {error}", dir.display());
@@ -238,9 +238,9 @@ impl Peers {
         let members = self.members.keys().map(|address| format!("{address}\n"));
         let offline = if self.was_offline { " offline" } else { "" };
         let own = self.own.iter().map(|address| format!("self {address}{offline}\n"));
-        let since = self.member_since.iter().map(|since| format!("since {since}\n"));
+        let since = self.member_since.iter().map(|WallMs(since)| format!("since {since}\n"));
         let empty = if self.began_empty { " empty" } else { "" };
-        let new = self.new_since.iter().map(|since| format!("new {since}{empty}\n"));
+        let new = self.new_since.iter().map(|WallMs(since)| format!("new {since}{empty}\n"));
         let awaited = self.awaited.iter().map(|name| format!("join {name}\n"));
         let ids =
             self.members.iter().filter_map(|(address, id)| Some(format!("node {address} {}\n", (*id)?)));
@@ -274,9 +274,11 @@ impl Peers {
                     peers.own = words.next().and_then(|address| address.parse().ok());
                     peers.was_offline = words.next() == Some("offline");
                 }
-                Some("since") => peers.member_since = words.next().and_then(|since| since.parse().ok()),
+                Some("since") => {
+                    peers.member_since = words.next().and_then(|since| since.parse().ok()).map(WallMs)
+                }
                 Some("new") => {
-                    peers.new_since = words.next().and_then(|since| since.parse().ok());
+                    peers.new_since = words.next().and_then(|since| since.parse().ok()).map(WallMs);
                     peers.began_empty = words.next() == Some("empty");
                 }
                 Some("cluster") => peers.cluster = Cluster::parse(words),

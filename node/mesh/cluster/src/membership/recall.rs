@@ -13,6 +13,7 @@ use std::{
 };
 
 use bruit_gossip::{Input, Member, MemberState, Now, Peer, REMEMBERED};
+use bruit_wire::WallMs;
 use parking_lot::Mutex;
 
 /// How long after its start a node waits for news of the members that it knew.
@@ -32,14 +33,14 @@ pub(crate) struct Known {
     pub(crate) peer: Peer,
     pub(crate) state: MemberState,
     /// When it went. If it is live: when it was last seen, rounded down.
-    time_ms: u64,
+    time_ms: WallMs,
     pub(crate) keeps_copies: bool,
 }
 
 impl Known {
-    pub(crate) fn of(member: &Member, keeps_copies: bool, wall_ms: u64) -> Self {
+    pub(crate) fn of(member: &Member, keeps_copies: bool, wall_ms: WallMs) -> Self {
         let (state, time_ms) = match member.is_live() {
-            true => (MemberState::Alive, wall_ms - wall_ms % REFRESH.as_millis() as u64),
+            true => (MemberState::Alive, wall_ms.minus(wall_ms.0 % REFRESH.as_millis() as u64)),
             false => (member.state, member.since_ms),
         };
         Self { peer: member.peer, state, time_ms, keeps_copies }
@@ -62,14 +63,14 @@ impl Known {
         Some(Self {
             peer,
             state,
-            time_ms: words.next()?.parse().ok()?,
+            time_ms: WallMs(words.next()?.parse().ok()?),
             keeps_copies: words.next() != Some(NO_COPIES),
         })
     }
 
     /// What to tell gossip if nothing is heard of the member. `None` if any mesh would have forgotten it by now.
     pub(crate) fn absence(&self, now: Now) -> Option<Input<'static>> {
-        let saved = Duration::from_millis(now.wall_ms.saturating_sub(self.time_ms));
+        let saved = Duration::from_millis(now.wall_ms.since(self.time_ms));
         // A live member went at some time that this node has missed.
         let age = if self.state == MemberState::Alive { now.elapsed } else { saved };
         let has_left = self.state == MemberState::Left;
@@ -86,7 +87,7 @@ impl Display for Known {
             MemberState::Down => "down",
             MemberState::Left => "left",
         };
-        write!(f, "member {id} {generation} {renewal} {gossip} {mesh_port} {state} {time_ms}")?;
+        write!(f, "member {id} {generation} {renewal} {gossip} {mesh_port} {state} {}", time_ms.0)?;
         if *keeps_copies { Ok(()) } else { write!(f, " {NO_COPIES}") }
     }
 }
@@ -107,7 +108,7 @@ mod tests {
     #[test]
     fn a_member_is_missed_since_it_went_or_since_the_start_and_for_no_longer_than_a_day() {
         let absence = |state, hours: u64| {
-            let now = Now { elapsed: PATIENCE, wall_ms: (1 + hours) * HOUR_MS };
+            let now = Now { elapsed: PATIENCE, wall_ms: WallMs((1 + hours) * HOUR_MS) };
             let Input::Absent { age, has_left, .. } = known(state).absence(now)? else { return None };
             Some((age.as_secs(), has_left))
         };

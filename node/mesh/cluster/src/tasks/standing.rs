@@ -14,7 +14,7 @@ use bruit_broker::millis;
 use bruit_env::exit::Exiting;
 use bruit_gossip::{MemberState, MeshTime, NodeId, Peer, REMEMBERED, View};
 use bruit_policy::standing::PolicyTrust;
-use bruit_wire::{MeshMs, peer::Purpose};
+use bruit_wire::{NodeMs, WallMs, peer::Purpose};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -93,7 +93,7 @@ struct Inquiry {
 pub(crate) fn start(changes: &Arc<Changes>, saved: &Peers, exit: &Exiting) {
     let core = &changes.core;
     let knows_others = core.config.has_seeds() || !saved.members.is_empty() || !saved.awaited.is_empty();
-    let now = core.broker.clock().now();
+    let now = core.broker.clock().node_ms();
     let mut inquiry = Inquiry {
         core: Arc::clone(core),
         membership: Arc::clone(&changes.membership),
@@ -150,14 +150,14 @@ async fn beat(membership: Arc<Membership>, lease: Arc<Mutex<Lease>>) {
         let live = view.members().iter().filter(|it| it.is_live() || it.peer.id == view.me()).count();
         let is_cut_off = !membership.has_left() && missing(&membership, &view).len() >= live.max(1);
 
-        let now = core.broker.clock().now();
+        let now = core.broker.clock().node_ms();
         let mut lease = lease.lock();
         lease.beat(now);
         if is_cut_off {
             lease.end_by(now);
         }
         core.broker.set_standing(PolicyTrust {
-            unsure_from: lease.lapses_at(),
+            unsure_from: lease.lapses_at().map(|it| it.0),
             pauses: lease.pauses(),
             ..core.broker.standing()
         });
@@ -169,14 +169,14 @@ async fn beat(membership: Arc<Membership>, lease: Arc<Mutex<Lease>>) {
 fn notice_lag(core: &Core, latest: Agreement) {
     let clock = core.broker.clock();
     let right_ms = if clock.is_compared() {
-        clock.mesh_ms().0
+        clock.mesh_ms()
     } else if core.broker.is_unsure() {
         latest.time_ms(core.now())
     } else {
         return;
     };
     // It may have been set right since the last look.
-    let shown_ms = clock.wall().saturating_sub(clock.set_forward_within(2 * millis(HEARTBEAT)));
+    let shown_ms = WallMs(clock.wall()).minus(clock.set_forward_within(2 * millis(HEARTBEAT)));
 
     let known = core.state.lock().mesh.lags().get(&core.id()).copied();
     if let Some(lag) = clocks::lag_behind(known, shown_ms, right_ms).filter(|lag| Some(*lag) != known) {
@@ -186,12 +186,12 @@ fn notice_lag(core: &Core, latest: Agreement) {
 }
 
 impl Inquiry {
-    fn now(&self) -> u64 {
-        self.core.broker.clock().now()
+    fn now(&self) -> NodeMs {
+        self.core.broker.clock().node_ms()
     }
 
     fn unsure_for(&self) -> Option<u64> {
-        self.now().checked_sub(self.lease.lock().lapses_at()?)
+        self.now().checked_since(self.lease.lock().lapses_at()?)
     }
 
     /// Wait for the next round, which comes early while it could make the node sure.
@@ -232,10 +232,10 @@ impl Inquiry {
             Company::Alone => self.lease.lock().until = None,
             Company::CutOff => self.lease.lock().end_by(self.now()),
             Company::Majority if is_deaf => self.lease.lock().end_by(self.now()),
-            Company::Majority if answers.is_empty() => self.lease.lock().end_by(began + SURE_FOR),
+            Company::Majority if answers.is_empty() => self.lease.lock().end_by(began.plus(SURE_FOR)),
             Company::Majority => {
                 if self.unsure_for().is_none() || self.catch_up(&answers).await {
-                    self.lease.lock().until = Some(began + SURE_FOR);
+                    self.lease.lock().until = Some(began.plus(SURE_FOR));
                 }
             }
         }
@@ -250,7 +250,7 @@ impl Inquiry {
         let peers = Vec::from_iter(self.witnesses.iter().copied().chain(self.slowest));
         self.agreement = Agreement::revised(self.agreement, majority_ms, &peers, now);
         let time_ms = self.agreement.map(|it| it.time_ms(now));
-        core.broker.clock().set_mesh_ms(time_ms.map(MeshMs));
+        core.broker.clock().set_mesh_ms(time_ms);
 
         // Where there is a majority, a peer corrects its clock by that.
         let is_far =
@@ -259,7 +259,7 @@ impl Inquiry {
         let far =
             BTreeMap::from_iter(far.map(|it| (it.node, clocks::described(it.ahead(now).saturating_neg()))));
         let time = MeshTime {
-            start_ms: time_ms.map(|time| time.saturating_sub(millis(now.elapsed))),
+            start_ms: time_ms.map(|time| time.minus(millis(now.elapsed))),
             is_doubted: !far.is_empty() || !(is_answered || self.company() == Company::Alone),
         };
         *self.membership.far_clocks.lock() = far;
@@ -388,7 +388,7 @@ impl Inquiry {
         core.broker.clock().set_greatest_lead(self.slowest.map(|it| it.ahead(now)));
         let lease = self.lease.lock();
         core.broker.set_standing(PolicyTrust {
-            unsure_from: lease.lapses_at(),
+            unsure_from: lease.lapses_at().map(|it| it.0),
             pauses: lease.pauses(),
             clock_ahead: clocks::disagreement(&self.readings, now),
             slow_stamps: slow_stamps.collect(),
@@ -420,7 +420,8 @@ async fn ask_one(core: &Core, peer: Peer) -> io::Result<Answer> {
     let Some((time, [is_sure, outlived @ ..])) = answer.split_first_chunk() else {
         return Err(io::ErrorKind::InvalidData.into());
     };
-    let reading = Reading { node: peer.id, wall_ms: u64::from_le_bytes(*time), asked, answered: core.now() };
+    let reading =
+        Reading { node: peer.id, wall_ms: WallMs::from_le_bytes(*time), asked, answered: core.now() };
     Ok(Answer { peer, reading, is_sure: *is_sure == 1, outlived: Outlived::decode(outlived) })
 }
 
@@ -431,8 +432,8 @@ async fn ask_one(core: &Core, peer: Peer) -> io::Result<Answer> {
 pub(crate) async fn serve(membership: &Membership, mut stream: PeerStream) -> io::Result<()> {
     let core = &membership.core;
     let is_sure = core.broker.standing().unsure_for(core.broker.clock().now()).is_none();
-    let wall_ms = core.env.wall_ms();
-    let outlived = membership.outlived.lock().encode(wall_ms);
+    let wall_ms = core.now().wall_ms;
+    let outlived = membership.outlived.lock().encode(wall_ms.0);
     stream.send(&[&wall_ms.to_le_bytes()[..], &[is_sure.into()], &outlived].concat()).await?;
     stream.finish().await;
     Ok(())

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bruit_gossip::{ChannelHash, Interest, Name, NodeId};
+use bruit_wire::MeshMs;
 use serde::{Deserialize, Serialize};
 
 /// The most that counts of the time between two looks. For the rest, the process has stood still.
@@ -22,14 +23,14 @@ pub(crate) type Life = (NodeId, u64);
 pub(crate) struct Watched {
     pub(crate) limit: Duration,
     /// Its last deletion, which tells it from earlier channels of that name.
-    pub(crate) deleted_ms: u64,
+    pub(crate) deleted_ms: MeshMs,
 }
 
 /// What one node hands on to another that has not watched for as long.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct IdleTime {
     name: Name,
-    deleted_ms: u64,
+    deleted_ms: MeshMs,
     idle: Duration,
 }
 
@@ -212,7 +213,7 @@ impl Idleness {
 mod tests {
     use super::*;
 
-    const MINUTE: Watched = Watched { limit: Duration::from_secs(60), deleted_ms: 0 };
+    const MINUTE: Watched = Watched { limit: Duration::from_secs(60), deleted_ms: MeshMs::ZERO };
 
     fn name() -> Name {
         Name::channel("t".parse().unwrap(), "c".parse().unwrap())
@@ -289,7 +290,7 @@ mod tests {
     #[test]
     fn another_limit_keeps_the_count_and_another_channel_of_the_name_does_not() {
         let longer = Watched { limit: Duration::from_secs(90), ..MINUTE };
-        for (watched, left) in [(longer, 40), (Watched { deleted_ms: 1, ..MINUTE }, 60)] {
+        for (watched, left) in [(longer, 40), (Watched { deleted_ms: MeshMs(1), ..MINUTE }, 60)] {
             let mut idleness = watching();
             pass(&mut idleness, 50, 1, &Interest::default());
             idleness.watch([(name(), watched)].into());

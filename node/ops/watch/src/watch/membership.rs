@@ -156,7 +156,7 @@ fn change(
     now_ms: u64,
     departure: impl Fn() -> Departure,
 ) -> Option<(&'static str, Level, String)> {
-    let lasted = now_ms.saturating_sub(before.since_ms);
+    let lasted = now_ms.saturating_sub(before.since_ms.0);
     let has_left_for_good = || match departure() {
         // However late that news comes, and also if the node was taken for dead meanwhile.
         Departure::Retired => true,

@@ -196,7 +196,7 @@ impl NodeRow {
             takes_messages: about.tcp_port != 0,
             quic: member.peer.mesh().to_string(),
             state: state.to_owned(),
-            since_ms: member.since_ms,
+            since_ms: member.since_ms.0,
             generation: member.peer.generation,
             zone: about.topology_zone,
             region: about.topology_region,

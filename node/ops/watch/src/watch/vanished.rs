@@ -135,9 +135,9 @@ impl Watch {
 
     /// Say which routes from its `topics` a member may not have heard of. Only it could have made up for those.
     fn report_missed_routes(&self, view: &View, member: &Member, case: &Case, topics: &[TopicName]) {
-        let silent_since = if member.state == MemberState::Alive { self.now_ms() } else { member.since_ms };
+        let silent_since = if member.state == MemberState::Alive { self.now_ms() } else { member.since_ms.0 };
         let recent =
-            view.policies().filter(|it| is_route(&it.key) && it.set_ms + UNNOTICED_MS >= silent_since);
+            view.policies().filter(|it| is_route(&it.key) && it.set_ms.plus(UNNOTICED_MS).0 >= silent_since);
         let missed = recent.filter(|it| topics.iter().any(|topic| is_source(&it.pattern, topic.as_str())));
         let missed = Vec::from_iter(missed.map(|it| format!("{} {}", it.pattern, it.key)));
         if missed.is_empty() {

@@ -7,6 +7,7 @@ use bruit_watch::{
     events::event::{Event, newest},
     watch::team::Team,
 };
+use bruit_wire::WallMs;
 use serde::{Deserialize, Serialize};
 
 use super::history::selected;
@@ -48,7 +49,7 @@ pub(crate) async fn events(mut call: Call) -> Answer {
         call.ask(Who::All, SCAN, Some(Events { events, ..Events::default() })).await;
     let view = call.state.mesh.view();
     let unserved = view.absent(EVENTS, None).filter(|away| view.orphaned_replicas(away.peer.id).count() == 0);
-    missing.extend(unserved.map(|away| Missing::away(away, call.state.env.wall_ms())));
+    missing.extend(unserved.map(|away| Missing::away(away, WallMs(call.state.env.wall_ms()))));
     let more = team.is_none() && nodes.iter().any(|node| node.value.more);
     let found = nodes.into_iter().flat_map(|node| node.value.events);
     let events = match &team {

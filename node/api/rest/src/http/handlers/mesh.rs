@@ -240,7 +240,7 @@ impl<'a> MemberRow<'a> {
             draining: about.draining,
             holds_copies,
             rtt_us: rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
-            since_ms: *since_ms,
+            since_ms: since_ms.0,
             generation: peer.generation,
             is_self: peer.id == me,
         }
@@ -260,6 +260,7 @@ mod tests {
     use std::{sync::Arc, time::Duration};
 
     use bruit_gossip::Peer;
+    use bruit_wire::WallMs;
 
     use super::*;
 
@@ -289,7 +290,7 @@ mod tests {
             state: MemberState::Suspect,
             about: Some(Arc::new(about)),
             rtt: Some(Duration::from_micros(180)),
-            since_ms: 1_795_242_404_000,
+            since_ms: WallMs(1_795_242_404_000),
         };
         assert_eq!(
             serde_json::to_string(&MemberRow::of(&member, NodeId::new(1), Some(true))).unwrap(),

@@ -101,7 +101,7 @@ impl Rows {
         // Gossip hears from live nodes all the time. It has not heard from others since they entered their state.
         let last_update = match member.state {
             MemberState::Alive => self.now,
-            _ => member.since_ms.saturating_mul(1_000_000),
+            _ => member.since_ms.0.saturating_mul(1_000_000),
         };
         lookup::Registration {
             broadcast_address: self.known.address(member, about, self.client),

@@ -93,7 +93,7 @@ pub(crate) async fn list(call: Call) -> Answer {
     let configured = &state.config.policies;
     let shared = view.policies().map(|policy| {
         let bruit_gossip::Policy { pattern, key, value, by, set_ms } = policy.clone();
-        PolicyRow { pattern, key, value, by, set_ms: Some(set_ms), holds: None }
+        PolicyRow { pattern, key, value, by, set_ms: Some(set_ms.0), holds: None }
     });
     let own = policies::uncovered(&view, configured).map(|policy| {
         let Policy { pattern, key, value } = policy.clone();

@@ -83,7 +83,7 @@ pub(crate) async fn list(call: Call) -> Answer {
             };
             team.as_deref().is_none_or(touches_its_own)
         })
-        .map(|(route, by, set_ms)| RouteRow { by, set_ms, ..RouteRow::of(route) });
+        .map(|(route, by, set_ms)| RouteRow { by, set_ms: set_ms.map(|it| it.0), ..RouteRow::of(route) });
     Ok(reply::json(&Routes { routes: routes.collect() }))
 }
 

@@ -16,7 +16,7 @@
 use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_gossip::{NodeId, PolicyHistory};
 use bruit_policy::{is_route, plain_key};
-use bruit_wire::{MeshMs, NodeMs};
+use bruit_wire::NodeMs;
 
 use crate::{
     changes::{
@@ -33,7 +33,7 @@ use crate::{
 /// Note that policies have just been set here, each given by its pattern and key. The view has to show them.
 pub(crate) fn note_own<'a>(changes: &Changes, policies: impl Iterator<Item = (&'a str, &'a str)>) {
     let dates = policies.map(|(pattern, key)| {
-        let stamp = changes.core.state.lock().mesh.policy_changed_ms(pattern, key).map(MeshMs);
+        let stamp = changes.core.state.lock().mesh.policy_changed_ms(pattern, key);
         ((pattern.to_owned(), key.to_owned()), Dates { changes: Vec::from_iter(stamp), made: None })
     });
     for (name, set_ms) in changes.date_changes(dates.collect()) {
@@ -53,7 +53,7 @@ pub(crate) fn note_saved(changes: &Changes) {
     {
         let first = view.policy_history(&policy.pattern, &policy.key).first_beyond(&PolicyHistory::default());
         let name = (policy.pattern.clone(), policy.key.clone());
-        changes.untold.lock().add_earlier(name, MeshMs(first.unwrap_or(policy.set_ms)), NEW_FOR_MS);
+        changes.untold.lock().add_earlier(name, first.unwrap_or(policy.set_ms), NEW_FOR_MS);
     }
 }
 

@@ -239,7 +239,7 @@ impl Round {
             match progress {
                 Progress::Followed(followed) => outcome.followed.push((at, followed)),
                 _ if !member.is_live() => {
-                    outcome.missing.push(Missing::away(&member, self.changes.core.env.wall_ms()))
+                    outcome.missing.push(Missing::away(&member, self.changes.core.now().wall_ms))
                 }
                 Progress::Failed(why) => outcome.missing.push(Missing { at, why }),
                 _ => outcome.missing.push(Missing { at, why: "is not running".to_owned() }),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_gossip::Name;
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, MeshMs, TopicName};
 
 use crate::{
     changes::{
@@ -15,14 +15,14 @@ use crate::{
 };
 
 /// When a name was made, if it exists and has no positions.
-pub(crate) fn made_ms(core: &Core, name: &Name) -> Option<u64> {
+pub(crate) fn made_ms(core: &Core, name: &Name) -> Option<MeshMs> {
     let mesh = &core.state.lock().mesh;
     mesh.made_ms(name).filter(|_| !mesh.was_made_at_positions(name))
 }
 
 /// Channels that the mesh wants created, each with when it was made there.
 #[derive(Default)]
-pub(crate) struct NewChannels(Vec<(Option<u64>, TopicName, ChannelName)>);
+pub(crate) struct NewChannels(Vec<(Option<MeshMs>, TopicName, ChannelName)>);
 
 impl NewChannels {
     pub(crate) fn add(&mut self, core: &Core, name: Name) {
@@ -49,7 +49,7 @@ impl NewChannels {
 
 /// Give the backlog of a topic without channels to all that come late, as a replica does in a failover. If they were
 /// backdated instead, they would repeat what their consumers have finished there.
-fn begin_topics(membership: &Membership, wanted: &[(Option<u64>, TopicName, ChannelName)]) {
+fn begin_topics(membership: &Membership, wanted: &[(Option<MeshMs>, TopicName, ChannelName)]) {
     let mut late: BTreeMap<&TopicName, Vec<ChannelName>> = BTreeMap::new();
     for (made_ms, topic, channel) in wanted {
         let names = [Name::topic(topic.clone()), Name::channel(topic.clone(), channel.clone())];
@@ -71,7 +71,7 @@ fn begin_topics(membership: &Membership, wanted: &[(Option<u64>, TopicName, Chan
 }
 
 /// Give a channel the messages that it has missed, if the news that it was made at `made_ms` comes late.
-pub(crate) fn backdate(changes: &Arc<Changes>, name: &Name, made_ms: u64) {
+pub(crate) fn backdate(changes: &Arc<Changes>, name: &Name, made_ms: MeshMs) {
     let made_ms = made_ms.max(changes.core.deleted_until_ms(name));
     let since_ms = changes.membership.lateness(|it, now| it.owed_since(now, made_ms));
     if let Some((topic, since_ms)) = changes.core.broker.topic(name.topic.as_str()).zip(since_ms) {

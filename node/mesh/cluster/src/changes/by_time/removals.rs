@@ -3,19 +3,22 @@
 use std::sync::Arc;
 
 use bruit_gossip::{Input, LocalChange, LocalWhat, Name};
+use bruit_wire::MeshMs;
 
 use crate::{changes::Changes, membership::Membership};
 
 /// Drop what was published until a time, in this node's own topic and in what absent owners have left.
-pub(crate) fn empty(changes: &Arc<Changes>, name: &Name, until_ms: u64) {
+pub(crate) fn empty(changes: &Arc<Changes>, name: &Name, until_ms: MeshMs) {
     let channel = name.channel.as_ref().map_or("", |channel| channel.as_str());
     tracing::info!(topic = %name.topic, channel, "a user told the mesh to empty it");
     for topic in changes.core.broker.topics_named(name.topic.as_str()) {
         let channel = name.channel.as_ref().map(|channel| topic.channel(channel.as_str()));
         changes.catch_up_in_background(move |_| async move {
             match channel {
-                None => topic.empty_until(until_ms).await,
-                Some(Some(channel)) => topic.empty_channel_until(&channel, until_ms).await,
+                None => topic.empty_until(until_ms.as_wall_assuming_no_skew().0).await,
+                Some(Some(channel)) => {
+                    topic.empty_channel_until(&channel, until_ms.as_wall_assuming_no_skew().0).await
+                }
                 Some(None) => {}
             }
         });
@@ -48,7 +51,12 @@ fn delete_topic(changes: &Arc<Changes>, name: &Name, number: u64) {
             changes.show();
             changes.core.view().lasting_channels(name.as_str())
         };
-        if !changes.core.broker.delete_topic_as_of(&topic, deleted_ms, lasting).await {
+        if !changes
+            .core
+            .broker
+            .delete_topic_as_of(&topic, deleted_ms.as_wall_assuming_no_skew().0, lasting)
+            .await
+        {
             return tracing::info!("topic {name} was deleted in the mesh");
         }
         tracing::warn!("topic {name} was deleted in the mesh; it stays with the messages published since");
@@ -59,7 +67,7 @@ fn delete_topic(changes: &Arc<Changes>, name: &Name, number: u64) {
                 let its_name = Name::channel(name.clone(), channel.name().clone());
                 let until_ms = changes.core.deleted_until_ms(&its_name);
                 if until_ms > deleted_ms {
-                    topic.empty_channel_until(&channel, until_ms).await;
+                    topic.empty_channel_until(&channel, until_ms.as_wall_assuming_no_skew().0).await;
                 }
             }
         }
@@ -92,7 +100,7 @@ fn delete_channel(changes: &Arc<Changes>, name: Name, number: u64) {
     for topic in core.broker.topics_named(name.topic.as_str()) {
         if let Some(channel) = topic.channel(channel.name().as_str()) {
             changes.catch_up_in_background(move |_| async move {
-                topic.empty_channel_until(&channel, until_ms).await
+                topic.empty_channel_until(&channel, until_ms.as_wall_assuming_no_skew().0).await
             });
         }
     }
@@ -101,9 +109,9 @@ fn delete_channel(changes: &Arc<Changes>, name: Name, number: u64) {
 }
 
 /// Whether messages have died into a channel since a deletion that comes late. In time, they would have made it again.
-fn has_later_dead_letters(membership: &Membership, name: &Name, deleted_ms: u64) -> bool {
+fn has_later_dead_letters(membership: &Membership, name: &Name, deleted_ms: MeshMs) -> bool {
     let is_late = membership.lateness(|it, now| it.owed_since(now, deleted_ms)).is_some();
     let topics = membership.core.broker.topics_named(name.topic.as_str());
     let mut channels = topics.iter().filter_map(|topic| topic.channel(name.channel.as_ref()?.as_str()));
-    is_late && channels.any(|channel| !channel.died_after(deleted_ms).is_empty())
+    is_late && channels.any(|channel| !channel.died_after(deleted_ms.as_wall_assuming_no_skew().0).is_empty())
 }

@@ -9,7 +9,7 @@ use bruit_broker::{Channel, Topic};
 use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_gossip::{Boundary, BoundaryId, Entry, Name, Verb};
 use bruit_journal::{admission::Refused, ranges::RangeSet};
-use bruit_wire::ChannelName;
+use bruit_wire::{ChannelName, MeshMs, WallMs};
 
 use super::{cuts::removed, strangers::ANY_OTHER};
 use crate::{
@@ -69,9 +69,9 @@ pub(crate) fn note_refusal(core: &Core, log: &Topic, channel: &ChannelName, refu
 }
 
 /// Have a channel of one of the node's own topics begin at a time, or earlier.
-pub(crate) fn begin_since(changes: &Arc<Changes>, log: Arc<Topic>, name: Name, since_ms: u64) {
+pub(crate) fn begin_since(changes: &Arc<Changes>, log: Arc<Topic>, name: Name, since_ms: WallMs) {
     changes.catch_up_in_background(move |changes| async move {
-        let first = log.first_since(since_ms).await;
+        let first = log.first_since(since_ms.0).await;
         begin_at(&changes.membership, &log, &name, first);
     });
 }
@@ -123,8 +123,8 @@ pub(super) fn catch_up(changes: &Arc<Changes>, log: &Arc<Topic>, names: &[Name])
         for (name, creations) in undecided.iter().zip(undated) {
             // A deletion without positions has left a time in place of numbers.
             let floor = match core.deleted_until_ms(name) {
-                time_ms if time_ms == 0 || is_all_in_doubt => 0,
-                time_ms => log.first_since(time_ms).await,
+                time_ms if time_ms == MeshMs::ZERO || is_all_in_doubt => 0,
+                time_ms => log.first_since(time_ms.as_wall_assuming_no_skew().0).await,
             };
             let mut requests = BTreeMap::new();
             for creation in creations {
@@ -147,7 +147,7 @@ fn begin(changes: &Arc<Changes>, log: &Arc<Topic>, name: &Name, clues: &Clues) -
     let core = &changes.core;
     let is_positioned = core.state.lock().mesh.was_made_at_positions(name);
     // A deletion by time does not say which creations it has ended.
-    let is_due = (is_positioned || core.deleted_until_ms(name) == 0)
+    let is_due = (is_positioned || core.deleted_until_ms(name) == MeshMs::ZERO)
         && belongs_in(core, log, name)
         && !changes.agenda.lock().awaits_decision(name, Verb::Create);
     let Some(channel) = name.channel.as_ref().filter(|_| is_due) else { return Some(()) };
@@ -293,7 +293,7 @@ async fn first_by_estimate(core: &Core, log: &Topic, name: &Name, creation: Boun
     // Applications create their channels at every start. One that exists must not get days of history for a slow clock.
     let by_stamp = match begun(log, name) {
         Some(_) => 0,
-        None => core.broker.clock().mesh_ms().0.saturating_sub(creation.stamped_ms()),
+        None => core.broker.clock().mesh_ms().since(creation.stamped_ms()),
     };
     first_of_last(core, log, NEW_FOR_MS + by_stamp).await
 }
@@ -329,7 +329,7 @@ async fn first_since(core: &Core, log: &Topic, contact: LastContact) -> u64 {
     match contact {
         LastContact::Ago(age_ms) => log.first_within(age_ms).await,
         LastContact::Never { since_ms } => {
-            log.first_since(since_ms).await.min(log.position_at_start(None).end)
+            log.first_since(since_ms.0).await.min(log.position_at_start(None).end)
         }
         LastContact::BeforeStart => {
             let end = log.position_at_start(None).end;

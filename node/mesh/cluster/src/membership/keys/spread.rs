@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bruit_gossip::{Member, Peer};
-use bruit_wire::peer::Purpose;
+use bruit_wire::{WallMs, peer::Purpose};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::timeout,
@@ -62,7 +62,7 @@ async fn change(membership: &Arc<Membership>, operation: Operation) -> Report {
     let view = core.view();
     // A node that was stopped comes back with its old keys, just like one that has crashed.
     let absent = view.members().iter().filter(|member| !member.is_live() && member.peer.id != core.id());
-    let absent: Vec<AbsentNode> = absent.map(|member| absent_node(member, core.env.wall_ms())).collect();
+    let absent: Vec<AbsentNode> = absent.map(|member| absent_node(member, core.now().wall_ms)).collect();
     let down = absent.len();
     let others = view.members().iter().filter(|member| member.is_live() && member.peer.id != core.id());
     let others: Vec<Peer> = others.map(|member| member.peer).collect();
@@ -79,7 +79,7 @@ async fn change(membership: &Arc<Membership>, operation: Operation) -> Report {
     Report { refused: None, nodes, down, absent }
 }
 
-fn absent_node(member: &Member, now_ms: u64) -> AbsentNode {
+fn absent_node(member: &Member, now_ms: WallMs) -> AbsentNode {
     let Missing { at, why } = Missing::away(member, now_ms);
     AbsentNode { node: at.node, host: at.host, address: member.peer.gossip.to_string(), why }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bruit_broker::millis;
 use bruit_gossip::{Lag, MeshTime, NodeId, Now};
 use bruit_policy::standing::SlowStamps;
-use bruit_wire::human::span;
+use bruit_wire::{MeshMs, WallMs, human::span};
 
 /// Clocks that are this far apart still agree, ms. `bruit doctor` warns beyond the same.
 const TOLERANCE: u64 = MeshTime::TOLERANCE_MS;
@@ -20,7 +20,7 @@ const LAG_REMEMBERED: u64 = 90 * 86_400_000;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reading {
     pub(super) node: NodeId,
-    pub(super) wall_ms: u64,
+    pub(super) wall_ms: WallMs,
     /// The peer looked at its clock between these two.
     pub(super) asked: Now,
     pub(super) answered: Now,
@@ -29,9 +29,9 @@ pub(super) struct Reading {
 impl Reading {
     /// By how much this node's clock is ahead of the peer's at least, ms. Negative if it is behind.
     pub(super) fn ahead(&self, now: Now) -> i64 {
-        let since = |then: Now| self.wall_ms.saturating_add(millis(now.elapsed.saturating_sub(then.elapsed)));
+        let since = |then: Now| self.wall_ms.plus(millis(now.elapsed.saturating_sub(then.elapsed)));
         let nearest = now.wall_ms.max(since(self.answered)).min(since(self.asked));
-        i64::try_from(i128::from(now.wall_ms) - i128::from(nearest)).unwrap_or(i64::MIN)
+        i64::try_from(i128::from(now.wall_ms.0) - i128::from(nearest.0)).unwrap_or(i64::MIN)
     }
 
     pub(super) fn agrees(&self, now: Now) -> bool {
@@ -63,47 +63,58 @@ pub(super) fn lead(readings: &[Reading], now: Now) -> Option<u64> {
     u64::try_from(error(readings, now)?).ok()
 }
 
-/// The time of most clocks, in ms since 1970. `None` without peers, or without a majority.
-pub(super) fn majority_ms(readings: &[Reading], now: Now) -> Option<u64> {
+/// The time of most clocks. `None` without peers, or without a majority.
+pub(super) fn majority_ms(readings: &[Reading], now: Now) -> Option<MeshMs> {
     match error(readings, now) {
-        Some(error) => Some(now.wall_ms.saturating_add_signed(error.saturating_neg())),
-        None => (!readings.is_empty() && disagreement(readings, now).is_none()).then_some(now.wall_ms),
+        Some(error) => Some(MeshMs(now.wall_ms.0.saturating_add_signed(error.saturating_neg()))),
+        None => (!readings.is_empty() && disagreement(readings, now).is_none())
+            .then_some(now.wall_ms.as_mesh_assuming_no_skew()),
     }
 }
 
 /// The mesh's time, as this node has last found it. It runs on by the monotonic clock, so a step of the wall clock changes
 /// nothing until the peers have been asked.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Agreement(Now);
+pub(super) struct Agreement {
+    /// When that was, by the monotonic clock.
+    found: Duration,
+    time_ms: MeshMs,
+}
 
 impl Agreement {
-    pub(super) fn time_ms(self, now: Now) -> u64 {
-        self.0.wall_ms.saturating_add(millis(now.elapsed.saturating_sub(self.0.elapsed)))
+    pub(super) fn time_ms(self, now: Now) -> MeshMs {
+        self.time_ms.plus(millis(now.elapsed.saturating_sub(self.found)))
+    }
+
+    const fn by_own_clock(now: Now) -> Self {
+        Self { found: now.elapsed, time_ms: now.wall_ms.as_mesh_assuming_no_skew() }
     }
 
     /// What a node takes for the time before any peer has told it: the latest that its clock has shown. If that was wrong, the
     /// first comparison [refutes](is_refuted) the lag.
     pub(super) fn latest(earlier: Option<Self>, now: Now) -> Self {
-        earlier.filter(|it| it.time_ms(now) > now.wall_ms).unwrap_or(Self(now))
+        let own = Self::by_own_clock(now);
+        earlier.filter(|it| it.time_ms(now) > own.time_ms).unwrap_or(own)
     }
 
     /// Follow the majority. But a clock that has jumped is more suspect than one that has not, so the `earlier` time stands
     /// for [a while](STEP_DOUBTED_FOR) if this node's clock or that of any of the `peers` still shows it.
     pub(super) fn revised(
         earlier: Option<Self>,
-        majority_ms: Option<u64>,
+        majority_ms: Option<MeshMs>,
         peers: &[Reading],
         now: Now,
     ) -> Option<Self> {
         let stands = |earlier: &Self| {
-            let wall_ms = earlier.time_ms(now);
-            let is_near = |time_ms: u64| time_ms.abs_diff(wall_ms) <= TOLERANCE;
-            let is_shown = is_near(now.wall_ms) || peers.iter().any(|it| it.agrees(Now { wall_ms, ..now }));
-            is_shown
-                && !majority_ms.is_some_and(is_near)
-                && now.elapsed < earlier.0.elapsed + STEP_DOUBTED_FOR
+            let earlier_ms = earlier.time_ms(now);
+            let is_near = |time_ms: MeshMs| time_ms.abs_diff(earlier_ms) <= TOLERANCE;
+            // What a right clock would show.
+            let wall_ms = earlier_ms.as_wall_assuming_no_skew();
+            let is_shown = is_near(now.wall_ms.as_mesh_assuming_no_skew())
+                || peers.iter().any(|it| it.agrees(Now { wall_ms, ..now }));
+            is_shown && !majority_ms.is_some_and(is_near) && now.elapsed < earlier.found + STEP_DOUBTED_FOR
         };
-        earlier.filter(stands).or(majority_ms.map(|wall_ms| Self(Now { wall_ms, ..now })))
+        earlier.filter(stands).or(majority_ms.map(|time_ms| Self { found: now.elapsed, time_ms }))
     }
 }
 
@@ -127,13 +138,13 @@ pub(super) fn witnesses(latest: &[Reading], earlier: &[Reading], now: Now) -> Ve
 }
 
 /// What the mesh should know of this node's clock from now on, given what it knows and the [`disagreement`].
-pub(super) fn own_lag(known: Option<Lag>, ahead: Option<i64>, wall_ms: u64) -> Option<Lag> {
+pub(super) fn own_lag(known: Option<Lag>, ahead: Option<i64>, wall_ms: WallMs) -> Option<Lag> {
     let behind_ms = match ahead {
         Some(ahead @ ..0) => ahead.unsigned_abs(),
         Some(_) => return known,
         None => return known.filter(|lag| !is_refuted(*lag, wall_ms)),
     };
-    let seen_ms = wall_ms.saturating_add(behind_ms);
+    let seen_ms = wall_ms.plus(behind_ms).as_mesh_assuming_no_skew();
     let still_holds = |lag: &Lag| behind_ms <= lag.behind_ms && seen_ms.abs_diff(lag.seen_ms) < LAG_RENEWED;
     // A reading gives the least that the difference can be.
     let behind_ms = behind_ms.saturating_add(TOLERANCE).max(known.map_or(0, |lag| lag.behind_ms));
@@ -141,38 +152,41 @@ pub(super) fn own_lag(known: Option<Lag>, ahead: Option<i64>, wall_ms: u64) -> O
 }
 
 /// The [`own_lag`] of a clock that shows `shown_ms` at `right_ms`, if it is behind.
-pub(super) fn lag_behind(known: Option<Lag>, shown_ms: u64, right_ms: u64) -> Option<Lag> {
-    let behind = right_ms.checked_sub(shown_ms).filter(|behind| *behind > TOLERANCE)?;
+pub(super) fn lag_behind(known: Option<Lag>, shown_ms: WallMs, right_ms: MeshMs) -> Option<Lag> {
+    let behind =
+        right_ms.checked_since(shown_ms.as_mesh_assuming_no_skew()).filter(|behind| *behind > TOLERANCE)?;
     own_lag(known, Some(0_i64.saturating_sub_unsigned(behind)), shown_ms)
 }
 
 /// A lag that was seen in the future was the peer's error: that clock was ahead.
-const fn is_refuted(lag: Lag, wall_ms: u64) -> bool {
-    lag.seen_ms > wall_ms.saturating_add(2 * TOLERANCE)
+fn is_refuted(lag: Lag, wall_ms: WallMs) -> bool {
+    lag.seen_ms > wall_ms.as_mesh_assuming_no_skew().plus(2 * TOLERANCE)
 }
 
-pub(super) const fn is_forgotten(lag: Lag, wall_ms: u64) -> bool {
-    lag.seen_ms.saturating_add(LAG_REMEMBERED) < wall_ms
+pub(super) fn is_forgotten(lag: Lag, wall_ms: WallMs) -> bool {
+    lag.seen_ms.plus(LAG_REMEMBERED) < wall_ms.as_mesh_assuming_no_skew()
 }
 
 /// What a lag means for the node's messages. Its clock may have stayed behind until it would have said so again.
-pub(super) fn slow_stamps(lag: Lag, wall_ms: u64) -> Option<SlowStamps> {
-    let until_ms = lag.seen_ms.saturating_add(2 * LAG_RENEWED);
+pub(super) fn slow_stamps(lag: Lag, wall_ms: WallMs) -> Option<SlowStamps> {
+    let until_ms = lag.seen_ms.plus(2 * LAG_RENEWED).0;
     (!is_refuted(lag, wall_ms)).then_some(SlowStamps { by_ms: lag.behind_ms, until_ms })
 }
 
 #[cfg(test)]
 mod tests {
+    use bruit_wire::WallMs;
+
     use super::*;
 
     const HOUR: i64 = 3_600_000;
-    const NOW: Now = Now { elapsed: Duration::from_secs(100), wall_ms: 1_800_000_000_000 };
+    const NOW: Now = Now { elapsed: Duration::from_secs(100), wall_ms: WallMs(1_800_000_000_000) };
 
     /// Peers whose clocks this node's is ahead of by so much.
     fn readings(aheads: &[i64]) -> Vec<Reading> {
         let reading = |ahead: &i64| Reading {
             node: NodeId::new(1),
-            wall_ms: NOW.wall_ms.saturating_add_signed(-ahead),
+            wall_ms: WallMs(NOW.wall_ms.0.saturating_add_signed(-ahead)),
             asked: NOW,
             answered: NOW,
         };
@@ -184,11 +198,11 @@ mod tests {
         let hour = HOUR.unsigned_abs();
         let lag_after = |wall_ms| {
             let now = Now { wall_ms, ..NOW };
-            let right_ms = Agreement::latest(Some(Agreement(NOW)), now).time_ms(now);
-            lag_behind(None, wall_ms, right_ms).map(|lag| (lag.behind_ms, lag.seen_ms))
+            let right_ms = Agreement::latest(Some(Agreement::by_own_clock(NOW)), now).time_ms(now);
+            lag_behind(None, wall_ms, right_ms).map(|lag| (lag.behind_ms, lag.seen_ms.0))
         };
-        assert_eq!([NOW.wall_ms - TOLERANCE, NOW.wall_ms + hour].map(lag_after), [None; 2]);
-        assert_eq!(lag_after(NOW.wall_ms - hour), Some((hour + TOLERANCE, NOW.wall_ms)));
+        assert_eq!([NOW.wall_ms.minus(TOLERANCE), NOW.wall_ms.plus(hour)].map(lag_after), [None; 2]);
+        assert_eq!(lag_after(NOW.wall_ms.minus(hour)), Some((hour + TOLERANCE, NOW.wall_ms.0)));
     }
 
     #[test]
@@ -209,10 +223,10 @@ mod tests {
     #[test]
     fn a_majority_corrects_both_ways_and_one_peer_never() {
         for off in [HOUR, -HOUR] {
-            let judged = |aheads: &[i64]| majority_ms(&readings(aheads), NOW);
+            let judged = |aheads: &[i64]| majority_ms(&readings(aheads), NOW).map(|time| time.0);
             assert_eq!([judged(&[]), judged(&[off]), judged(&[0, off, off])], [None; 3]);
-            assert_eq!([judged(&[0]), judged(&[0, off])], [Some(NOW.wall_ms); 2]);
-            assert_eq!(judged(&[off, 9 * off]), NOW.wall_ms.checked_add_signed(-off));
+            assert_eq!([judged(&[0]), judged(&[0, off])], [Some(NOW.wall_ms.0); 2]);
+            assert_eq!(judged(&[off, 9 * off]), NOW.wall_ms.0.checked_add_signed(-off));
         }
     }
 
@@ -220,11 +234,14 @@ mod tests {
     fn a_step_of_most_clocks_counts_after_a_minute_and_one_of_all_at_once() {
         let peers = readings(&[-HOUR, -HOUR]);
         let step_after = |seconds: u64, own_step: u64| {
-            let steady_ms = NOW.wall_ms + seconds * 1000;
-            let now =
-                Now { elapsed: NOW.elapsed + Duration::from_secs(seconds), wall_ms: steady_ms + own_step };
-            let revised = Agreement::revised(Some(Agreement(NOW)), majority_ms(&peers, now), &peers, now);
-            revised.unwrap().time_ms(now) - steady_ms
+            let steady_ms = NOW.wall_ms.0 + seconds * 1000;
+            let now = Now {
+                elapsed: NOW.elapsed + Duration::from_secs(seconds),
+                wall_ms: WallMs(steady_ms + own_step),
+            };
+            let revised =
+                Agreement::revised(Some(Agreement::by_own_clock(NOW)), majority_ms(&peers, now), &peers, now);
+            revised.unwrap().time_ms(now).0 - steady_ms
         };
         let hour = HOUR.unsigned_abs();
         assert_eq!([step_after(59, 0), step_after(60, 0), step_after(1, hour)], [0, hour, hour]);
@@ -234,21 +251,21 @@ mod tests {
     fn a_reading_allows_for_a_slow_answer_and_outlasts_a_step_of_the_clock() {
         let reading = readings(&[5_000])[0];
         assert!(Reading { asked: Now { elapsed: Duration::from_secs(97), ..NOW }, ..reading }.agrees(NOW));
-        assert!(reading.agrees(Now { elapsed: Duration::from_secs(160), wall_ms: NOW.wall_ms + 55_000 }));
-        assert!(!Reading { wall_ms: u64::MAX, ..reading }.agrees(NOW));
+        assert!(reading.agrees(Now { elapsed: Duration::from_secs(160), wall_ms: NOW.wall_ms.plus(55_000) }));
+        assert!(!Reading { wall_ms: WallMs(u64::MAX), ..reading }.agrees(NOW));
     }
 
     #[test]
     fn a_lag_stays_if_this_clock_was_set_right_and_goes_if_the_peers_was() {
-        let wall = NOW.wall_ms;
-        let lag = own_lag(None, Some(-HOUR), wall);
-        assert_eq!(own_lag(lag, Some(-HOUR - 9), wall + 60_000), lag);
-        let renewed = own_lag(lag, Some(-HOUR), wall + LAG_RENEWED);
-        assert_eq!(renewed.unwrap().seen_ms, lag.unwrap().seen_ms + LAG_RENEWED);
+        let wall = NOW.wall_ms.0;
+        let lag = own_lag(None, Some(-HOUR), WallMs(wall));
+        assert_eq!(own_lag(lag, Some(-HOUR - 9), WallMs(wall + 60_000)), lag);
+        let renewed = own_lag(lag, Some(-HOUR), WallMs(wall + LAG_RENEWED));
+        assert_eq!(renewed.unwrap().seen_ms, lag.unwrap().seen_ms.plus(LAG_RENEWED));
 
-        assert_eq!(own_lag(lag, None, wall + HOUR as u64), lag);
-        assert_eq!(own_lag(lag, None, wall), None);
-        assert_eq!(slow_stamps(lag.unwrap(), wall), None);
-        assert_eq!(own_lag(None, Some(HOUR), wall), None);
+        assert_eq!(own_lag(lag, None, WallMs(wall + HOUR as u64)), lag);
+        assert_eq!(own_lag(lag, None, WallMs(wall)), None);
+        assert_eq!(slow_stamps(lag.unwrap(), WallMs(wall)), None);
+        assert_eq!(own_lag(None, Some(HOUR), WallMs(wall)), None);
     }
 }

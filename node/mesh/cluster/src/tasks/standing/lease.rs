@@ -1,39 +1,40 @@
 //! For how long a node may trust its policies. Pure.
 
 use bruit_policy::standing::Pauses;
+use bruit_wire::NodeMs;
 
 /// A node that has not run for this long may have missed a barrier, ms.
 const PAUSE: u64 = 1_500;
 
-/// Peers' answers extend it, and it lapses by itself. All times are node times.
+/// Peers' answers extend it, and it lapses by itself.
 pub(super) struct Lease {
     /// `None` for a node that is alone.
-    pub(super) until: Option<u64>,
-    awake_at: u64,
-    woke_at: Option<u64>,
+    pub(super) until: Option<NodeMs>,
+    awake_at: NodeMs,
+    woke_at: Option<NodeMs>,
 }
 
 impl Lease {
-    pub(super) const fn new(now: u64, until: Option<u64>) -> Self {
+    pub(super) const fn new(now: NodeMs, until: Option<NodeMs>) -> Self {
         Self { until, awake_at: now, woke_at: None }
     }
 
     /// When it lapses if nothing more happens.
-    pub(super) fn lapses_at(&self) -> Option<u64> {
-        self.until.map(|until| until.min(self.awake_at + PAUSE))
+    pub(super) fn lapses_at(&self) -> Option<NodeMs> {
+        self.until.map(|until| until.min(self.awake_at.plus(PAUSE)))
     }
 
-    pub(super) const fn pauses(&self) -> Pauses {
-        Pauses { last_end: self.woke_at, unnoticed_from: Some(self.awake_at + PAUSE) }
+    pub(super) fn pauses(&self) -> Pauses {
+        Pauses { last_end: self.woke_at.map(|it| it.0), unnoticed_from: Some(self.awake_at.plus(PAUSE).0) }
     }
 
-    pub(super) fn end_by(&mut self, time: u64) {
+    pub(super) fn end_by(&mut self, time: NodeMs) {
         self.until = Some(self.until.map_or(time, |until| until.min(time)));
     }
 
     /// Note that the node runs. That does not undo a lapse.
-    pub(super) fn beat(&mut self, now: u64) {
-        if now >= self.awake_at + PAUSE {
+    pub(super) fn beat(&mut self, now: NodeMs) {
+        if now >= self.awake_at.plus(PAUSE) {
             self.until = self.lapses_at();
             self.woke_at = Some(now);
         }
@@ -46,9 +47,9 @@ mod tests {
     use super::*;
 
     fn after(until: Option<u64>, beats: &[u64]) -> Option<u64> {
-        let mut lease = Lease::new(0, until);
-        beats.iter().for_each(|now| lease.beat(*now));
-        lease.lapses_at()
+        let mut lease = Lease::new(NodeMs::ZERO, until.map(NodeMs));
+        beats.iter().for_each(|now| lease.beat(NodeMs(*now)));
+        lease.lapses_at().map(|it| it.0)
     }
 
     #[test]

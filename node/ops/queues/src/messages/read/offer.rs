@@ -193,7 +193,7 @@ impl Reader<'_> {
                 return false;
             }
             if let Some(noted) = noted.filter(|_| stored == 0) {
-                return noted.last_ms >= expects_ms;
+                return noted.last_ms.0 >= expects_ms;
             }
         }
         topic.gone_before_ms().await.is_some_and(|before| before > expects_ms)

@@ -156,7 +156,7 @@ impl Position {
 
     /// The part of an owner of which no node has anything any more, if the reader has missed some of it.
     pub(super) fn unread_of_vanished<M>(&self, owner: NodeId, log: &LogEnd) -> Option<Part<M>> {
-        let is_expected = (1..=log.last_ms).contains(&self.expects_ms);
+        let is_expected = (1..=log.last_ms.0).contains(&self.expects_ms);
         let next = self.next(owner).or(is_expected.then_some(0)).filter(|next| *next < log.end)?;
         // A node that is down may still bring them.
         let open = self.unread(owner).unwrap_or_else(|| vec![(0, log.end)]);
@@ -253,7 +253,7 @@ impl Position {
             let stays = owner.absent_since == 0 || hour.saturating_sub(owner.absent_since) <= FORGOTTEN_AFTER;
             if let Some(log) = log_ends.get(id).filter(|_| !stays) {
                 // Its messages must not count as missed from now on. Every owner with older ones is listed by now.
-                self.expects_ms = self.expects_ms.max(log.last_ms.saturating_add(1));
+                self.expects_ms = self.expects_ms.max(log.last_ms.plus(1).0);
             }
             stays
         });
@@ -305,6 +305,8 @@ impl Owner {
 
 #[cfg(test)]
 mod tests {
+    use bruit_wire::{MeshMs, WallMs};
+
     use super::*;
 
     const A: NodeId = NodeId::new(1);
@@ -415,7 +417,7 @@ mod tests {
 
     #[test]
     fn a_reader_hears_once_of_a_vanished_owner_whose_messages_it_expects() {
-        let log = LogEnd { end: 50, count: 9, last_ms: 700, until_ms: 0 };
+        let log = LogEnd { end: 50, count: 9, last_ms: WallMs(700), until_ms: MeshMs::ZERO };
         let missed = |position: &Position| position.unread_of_vanished::<u64>(A, &log);
         assert!([0, 701].iter().all(|from| missed(&Position::at(&topic("t"), *from)).is_none()));
 
