@@ -22,7 +22,7 @@ use bruit_gossip::{NodeId, View};
 use bruit_policy::{Dedupe, Gate};
 use bruit_replication::drain;
 use bruit_wire::{
-    TopicName,
+    TopicName, WallMs,
     nsq::{Content, MessageView},
 };
 use parking_lot::RwLock;
@@ -73,7 +73,7 @@ impl Inherited {
         messages: &[Message<'_>],
     ) -> Vec<Option<Place>> {
         let Some(dedupe) = dedupe.filter(|_| !self.keys.is_empty()) else { return Vec::new() };
-        let (now, wall_ms) = (Instant::now(), broker.clock().wall());
+        let (now, wall_ms) = (Instant::now(), WallMs(broker.clock().wall()));
         let doubt = broker.key_doubt(dedupe.within);
         let left_ms = |until: &Instant| millis(until.saturating_duration_since(now));
         let earlier = |(content, _): &Message<'_>| {
@@ -81,14 +81,12 @@ impl Inherited {
                 (hash(dedupe, *content)?, Dedupe::time_of(content.headers).map(NonZeroU64::get));
             let direct = self.keys.get(&(hash, None)).filter(|(_, until)| {
                 // Its key ends early by the tolerance.
-                let arrived = (wall_ms + Dedupe::CLOCK_TOLERANCE)
-                    .saturating_add(left_ms(until))
-                    .saturating_sub(dedupe.within);
+                let arrived = wall_ms.plus(Dedupe::CLOCK_TOLERANCE).plus(left_ms(until)).minus(dedupe.within);
                 time.is_none_or(|time| {
-                    dedupe.spans(arrived, time, doubt.saturating_add(Dedupe::CLOCK_TOLERANCE))
+                    dedupe.spans(arrived.0, time, doubt.saturating_add(Dedupe::CLOCK_TOLERANCE))
                 })
             });
-            let buffered = self.keys.range(dedupe.around(hash, time.unwrap_or(wall_ms))).map(|(_, it)| it);
+            let buffered = self.keys.range(dedupe.around(hash, time.unwrap_or(wall_ms.0))).map(|(_, it)| it);
             direct
                 .into_iter()
                 .chain(buffered)
@@ -289,7 +287,7 @@ async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> 
         answer.keys.extend(timed.filter_map(|(Key { hash, place, left_ms }, time)| {
             Some(Told { hash, time, place, until: answered.checked_add(Duration::from_millis(left_ms))? })
         }));
-        answer.ahead_ms = clock_ms.wrapping_sub(node.env.wall_ms()).cast_signed();
+        answer.ahead_ms = clock_ms.0.wrapping_sub(node.env.wall_ms()).cast_signed();
         if answer.keys.len() / 2 > limit {
             // No more are learnt.
             answer.keys.sort_by_key(|key| std::cmp::Reverse(key.until));
@@ -304,7 +302,8 @@ async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> 
 
 /// Read one page of the keys that this node stores.
 pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &KeysOf) -> io::Result<Keys> {
-    let none = || Keys { keys: Vec::new(), next: None, clock_ms: node.env.wall_ms(), times: Vec::new() };
+    let none =
+        || Keys { keys: Vec::new(), next: None, clock_ms: WallMs(node.env.wall_ms()), times: Vec::new() };
     let Some(dedupe) = node.broker.policies().dedupe(topic.as_str()) else { return Ok(none()) };
     if from.is_none() {
         // A repeat will be answered with `OK`. So what is staged has to be read too, and to be on two disks.
@@ -325,15 +324,15 @@ pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &Keys
 
         let deleted = node.mesh.deleted(topic, owner);
         let last_ahead_ms = part.last_ahead_ms().await?;
-        let (now_ms, own_ahead_ms) = (node.env.wall_ms(), node.clock_ahead_ms());
-        let mut ages = KeyAges::at(now_ms);
+        let (now_ms, own_ahead_ms) = (WallMs(node.env.wall_ms()), node.clock_ahead_ms());
+        let mut ages = KeyAges::at(now_ms.0);
         let key = |(sequence, frame): &(u64, bytes::Bytes)| {
             let message = MessageView::parse_frame(frame).filter(|_| !deleted.contains(*sequence))?;
             let place =
                 Place { owner, term: Gate::term_of(message.headers), sequence: *sequence, is_repeat: true };
             let late_ms = Gate::ahead_ms(message.headers).max(last_ahead_ms).saturating_sub(own_ahead_ms);
-            let stored_ms = (message.timestamp.unsigned_abs() / 1_000_000).saturating_sub(late_ms);
-            let age_ms = ages.of_previous(stored_ms)?;
+            let stored_ms = WallMs(message.timestamp.unsigned_abs() / 1_000_000).minus(late_ms);
+            let age_ms = ages.of_previous(stored_ms.0)?;
             let left_ms = dedupe.within.checked_sub(age_ms).filter(|_| place.term < *term)?;
             Some((
                 Key { hash: hash(&dedupe, message.content())?, place, left_ms },

@@ -22,7 +22,7 @@ use std::{
 
 use bruit_gossip::NodeId;
 use bruit_policy::Clearance;
-use bruit_wire::{ChannelName, TopicName, refusal::Refusal};
+use bruit_wire::{ChannelName, TopicName, WallMs, refusal::Refusal};
 use serde::{Deserialize, Serialize};
 
 /// How long a publish waits for its topic to have a home, and for that home to answer. A failover takes a few seconds.
@@ -155,7 +155,7 @@ pub(crate) struct Keys {
     /// The owner and the number at which to go on, if there may be more.
     pub(crate) next: Option<(NodeId, u64)>,
     /// The node's wall clock, by which it has told the keys' ages.
-    pub(crate) clock_ms: u64,
+    pub(crate) clock_ms: WallMs,
     /// The [time](bruit_policy::Dedupe::TIME) of each key's message.
     pub(crate) times: Vec<Option<NonZeroU64>>,
 }

@@ -8,6 +8,8 @@
 //! 135 1 u16 | allowed u8        a tell
 //! ```
 
+use bruit_wire::NodeMs;
+
 const HEAD: [u8; 3] = [135, 1, 0];
 /// Longest time between two packets of FINs while they keep coming, in ms. A crash repeats the messages of those that
 /// wait, and at a few hundred a second a longer wait saves nothing measurable.
@@ -22,11 +24,11 @@ pub(super) fn parse(tell: &[u8]) -> Option<bool> {
     Some(tell.strip_prefix(&HEAD)? == [1])
 }
 
-/// All times are in ms of node time.
 #[derive(Debug, Default)]
 pub(super) struct AckPacing {
+    /// In ms.
     spacing: u64,
-    last_sent: u64,
+    last_sent: NodeMs,
 }
 
 impl AckPacing {
@@ -35,14 +37,14 @@ impl AckPacing {
         self.spacing = spacing.min(SPACING_MAX);
     }
 
-    pub(super) const fn note_sent(&mut self, now: u64) {
+    pub(super) const fn note_sent(&mut self, now: NodeMs) {
         self.last_sent = now;
     }
 
     /// When FINs have to leave at the latest. `None` if they leave now.
     ///
     /// That is later than the next FIN would take them along, so that a steady flow never runs into the timer.
-    pub(super) fn held_until(&self, now: u64) -> Option<u64> {
-        (now < self.last_sent + self.spacing).then_some(self.last_sent + 2 * self.spacing)
+    pub(super) fn held_until(&self, now: NodeMs) -> Option<NodeMs> {
+        (now < self.last_sent.plus(self.spacing)).then_some(self.last_sent.plus(2 * self.spacing))
     }
 }

@@ -10,6 +10,8 @@
 //!
 //! **Invariant:** both end by themselves, at a known time. So no backlog starves, and no consumer stays idle beside one.
 
+use bruit_wire::NodeMs;
+
 use crate::{
     FEW,
     credit::{self, Owner},
@@ -42,12 +44,12 @@ pub(super) struct Demand<'a> {
     pub(super) is_near_outranked: bool,
 }
 
-/// What a feed remembers of near and far work. Times are in ms of node time.
+/// What a feed remembers of near and far work.
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
-    now: u64,
+    now: NodeMs,
     /// When a near message last came.
-    near_at: Option<u64>,
+    near_at: Option<NodeMs>,
     /// The part of RDY that is with far owners while nearer messages wait, in thousandths.
     away: u64,
     /// For how long far owners have to make up for that, in thousandths of a ms.
@@ -55,15 +57,15 @@ pub(super) struct Pacing {
 }
 
 impl Pacing {
-    pub(super) fn advance(&mut self, now: u64) {
+    pub(super) fn advance(&mut self, now: NodeMs) {
         // Two threads may tell the time out of order.
-        let passed = now.saturating_sub(self.now);
-        self.now += passed;
+        let passed = now.since(self.now);
+        self.now = self.now.max(now);
         self.debt =
             (self.debt + passed * self.away * PARTS).saturating_sub(passed * 1000).min(REST_MAX * 1000);
     }
 
-    pub(super) const fn now(&self) -> u64 {
+    pub(super) const fn now(&self) -> NodeMs {
         self.now
     }
 
@@ -72,7 +74,7 @@ impl Pacing {
     }
 
     /// Return a share for each owner, as [`credit::divide`] does, and when the first one ceases to stand back.
-    pub(super) fn divide(&mut self, demand: Demand<'_>) -> (Vec<u64>, Option<u64>) {
+    pub(super) fn divide(&mut self, demand: Demand<'_>) -> (Vec<u64>, Option<NodeMs>) {
         let Demand { capacity, ready, chunk, own, owners, is_near_outranked } = demand;
         if owners.iter().all(|owner| owner.distance == 0) {
             self.away = 0;
@@ -83,9 +85,9 @@ impl Pacing {
         let nearest = waiting.map(|owner| owner.distance).chain(own.map(|_| 0)).min().unwrap_or_default();
         let delays_nearer = |owner: &Owner| owner.waiting > 0 && owner.distance > MUCH * nearest;
         let stands_back_until = |owner: &Owner| {
-            let rested = delays_nearer(owner).then_some(self.now + self.debt / 1000);
+            let rested = delays_nearer(owner).then_some(self.now.plus(self.debt / 1000));
             let near_at = self.near_at.filter(|_| !owner.needs_help() && !is_near_outranked);
-            let quiet = near_at.map(|at| at + LATELY_MAX.min(LATELY_TRIPS * owner.distance));
+            let quiet = near_at.map(|at| at.plus(LATELY_MAX.min(LATELY_TRIPS * owner.distance)));
             rested.max(quiet).filter(|until| *until > self.now)
         };
         let ends = Vec::from_iter(owners.iter().map(stands_back_until));
@@ -159,11 +161,11 @@ mod tests {
     /// The percentage of its time that a consumer with RDY 1 spends on each of these owners.
     fn time_spent<const N: usize>(distances: [u64; N]) -> [u64; N] {
         let (mut pacing, mut owners, mut spent) = (Pacing::default(), distances.map(backlog), [0; N]);
-        while pacing.now < 60_000 {
+        while pacing.now < NodeMs(60_000) {
             let at = pacing.divide(demand(1, &owners)).0.iter().position(|share| *share == 1).unwrap();
             spent[at] += distances[at].max(1);
-            pacing.advance(spent.iter().sum());
-            owners[at].turn = pacing.now;
+            pacing.advance(NodeMs(spent.iter().sum()));
+            owners[at].turn = pacing.now.0;
         }
         spent.map(|ms| (ms + 300) / 600)
     }
@@ -180,11 +182,11 @@ mod tests {
     fn room_is_kept_while_near_messages_keep_coming() {
         let (mut pacing, served) = (Pacing::default(), [Owner { served: true, ..backlog(70) }]);
         pacing.note_near_message();
-        assert_eq!(pacing.divide(demand(1, &served)), (vec![0], Some(210)));
+        assert_eq!(pacing.divide(demand(1, &served)), (vec![0], Some(NodeMs(210))));
         assert_eq!(pacing.divide(demand(100, &served)).0, [100 - RESERVE]);
         assert_eq!(pacing.divide(demand(1, &[backlog(70)])).0, [1], "nobody else would take them");
         assert_eq!(pacing.divide(Demand { is_near_outranked: true, ..demand(1, &served) }).0, [1]);
-        pacing.advance(210);
+        pacing.advance(NodeMs(210));
         assert_eq!(pacing.divide(demand(1, &served)), (vec![1], None));
     }
 
@@ -207,13 +209,13 @@ mod tests {
         ) {
             let owner = |(waiting, served, held, far): (u64, bool, u64, u64)| Owner { waiting, served, held, ..backlog(70 * far) };
             let owners = Vec::from_iter(owners.into_iter().map(owner));
-            let mut pacing = Pacing { debt, near_at: Some(0), ..Pacing::default() };
+            let mut pacing = Pacing { debt, near_at: Some(NodeMs::ZERO), ..Pacing::default() };
             let (shares, again) = pacing.divide(demand(ready, &owners));
             prop_assert!(shares.iter().sum::<u64>() <= ready);
 
             let is_used = owners.iter().zip(shares).any(|(owner, share)| owner.waiting.min(share) > 0);
             let is_wanted = owners.iter().any(|owner| owner.waiting > 0);
-            prop_assert!(is_used || !is_wanted || again.is_some_and(|at| at <= LATELY_MAX));
+            prop_assert!(is_used || !is_wanted || again.is_some_and(|at| at <= NodeMs(LATELY_MAX)));
         }
     }
 }

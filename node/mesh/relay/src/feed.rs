@@ -31,7 +31,7 @@ use bruit_delivery::{
 };
 use bruit_gossip::NodeId;
 use bruit_wire::{
-    ChannelName, MessageId, TopicName,
+    ChannelName, MessageId, NodeMs, TopicName,
     relay::{Ask, InvalidRelay, Tell},
 };
 use bytes::Bytes;
@@ -47,6 +47,8 @@ use super::{acks::AckPacing, distance::Pacing, inbound::Inbound, resume::history
 
 /// Maximum number of owners whose alias is remembered, beyond those with a link.
 const ALIASES_MAX: usize = 1_024;
+/// The time of a timeout while there is none.
+pub(super) const NEVER: NodeMs = NodeMs(u64::MAX);
 
 /// A channel's consumers here, and the links to its other owners.
 #[derive(Debug)]
@@ -87,8 +89,8 @@ struct FeedState {
     /// Whether consumers were to leave those messages for another owner's when credit was last divided.
     was_outranked: bool,
     pacing: Pacing,
-    /// When to divide credit again because a far owner ceases to stand back, in ms of node time.
-    balance_at: Option<u64>,
+    /// When to divide credit again because a far owner ceases to stand back.
+    balance_at: Option<NodeMs>,
 }
 
 /// What is known of a link once it is open.
@@ -108,8 +110,8 @@ struct Link {
     distance: u64,
     /// Wakes the task that talks to the owner.
     signal: Arc<Signal>,
-    /// When that task next checks for timeouts, in ms of node time.
-    scheduled: u64,
+    /// When that task next checks for timeouts.
+    scheduled: NodeMs,
     acks: AckPacing,
     confirmations: Confirmations,
     /// Whether it takes no more messages, and ends once its requests are confirmed.
@@ -195,7 +197,7 @@ impl Feed {
     /// take from the node's own channel.
     pub(super) fn hand_over(
         &self,
-        now: u64,
+        now: NodeMs,
         client: &Client,
         want: &mut Want<'_>,
         out: &mut Output,
@@ -301,7 +303,7 @@ impl Feed {
             inbound,
             distance: 0,
             signal,
-            scheduled: u64::MAX,
+            scheduled: NEVER,
             acks: AckPacing::default(),
             confirmations: Confirmations::default(),
             is_closing: false,
@@ -380,8 +382,8 @@ impl Feed {
     }
 
     /// Give back what has timed out, and take the requests to send to an owner. Return them, if there are any, and
-    /// when to call again, in ms of node time.
-    pub(super) fn take_asks(&self, now: u64, owner: NodeId) -> (Option<Vec<u8>>, Option<u64>) {
+    /// when to call again.
+    pub(super) fn take_asks(&self, now: NodeMs, owner: NodeId) -> (Option<Vec<u8>>, Option<NodeMs>) {
         let mut state = self.state.lock();
         state.pacing.advance(now);
         if state.balance_at.is_some_and(|at| at <= now) {
@@ -399,7 +401,7 @@ impl Feed {
         let overdue_at = link.time_silence(now);
         let next =
             [link.inbound.next_deadline(), balance_at, overdue_at, held_until].into_iter().flatten().min();
-        link.scheduled = next.unwrap_or(u64::MAX);
+        link.scheduled = next.unwrap_or(NEVER);
         if !lost.is_empty() || link.is_overdue() != was_overdue {
             state.lose(&lost);
             state.balance();
@@ -407,10 +409,10 @@ impl Feed {
         (asks, next)
     }
 
-    /// Whether there are requests to send to an owner, and when the next timeout is, in ms of node time.
-    pub(super) fn pending(&self, now: u64, owner: NodeId) -> (bool, u64) {
+    /// Whether there are requests to send to an owner, and when the next timeout is.
+    pub(super) fn pending(&self, now: NodeMs, owner: NodeId) -> (bool, NodeMs) {
         let state = self.state.lock();
-        let Some(link) = state.links.get(&owner) else { return (false, u64::MAX) };
+        let Some(link) = state.links.get(&owner) else { return (false, NEVER) };
         match link.holds_asks_until(now) {
             Some(until) => (false, link.scheduled.min(until)),
             None => (link.inbound.has_asks(), link.scheduled),
@@ -440,7 +442,7 @@ impl Feed {
 }
 
 impl Link {
-    fn holds_asks_until(&self, now: u64) -> Option<u64> {
+    fn holds_asks_until(&self, now: NodeMs) -> Option<NodeMs> {
         self.acks.held_until(now).filter(|_| self.inbound.has_only_finishes() && !self.is_closing)
     }
 }

@@ -7,7 +7,7 @@ use bruit_delivery::{
     window::{NotYours, Slot},
 };
 use bruit_wire::{
-    MessageId, nsq,
+    MessageId, NodeMs, nsq,
     relay::{Ask, FINISH_MAX, GiveBack, InvalidRelay},
 };
 use bytes::{Bytes, BytesMut};
@@ -110,9 +110,9 @@ impl Inbound {
         self.flight.window.len()
     }
 
-    /// When [`Self::expire`] has something to do, in ms of node time.
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.flight.next_deadline()
+    /// When [`Self::expire`] has something to do.
+    pub(super) fn next_deadline(&self) -> Option<NodeMs> {
+        self.flight.next_deadline().map(NodeMs)
     }
 
     /// Take messages that arrived over the link.
@@ -159,7 +159,7 @@ impl Inbound {
     /// lost because the owner sent them again.
     pub(super) fn hand_over(
         &mut self,
-        now: u64,
+        now: NodeMs,
         want: &mut Want<'_>,
         out: &mut Output,
     ) -> (u64, BTreeMap<u64, u64>) {
@@ -183,7 +183,7 @@ impl Inbound {
                     self.report_finished(first, 1);
                     continue;
                 }
-                let slot = Slot { client: want.client, attempts: 1, delivered: now, timeout: want.timeout };
+                let slot = Slot { client: want.client, attempts: 1, delivered: now.0, timeout: want.timeout };
                 self.flight.deliver(first, count, slot);
                 want.messages -= count;
                 want.bytes = want.bytes.saturating_sub(len);
@@ -273,13 +273,13 @@ impl Inbound {
     /// The consumer does not hold the message.
     pub(super) fn touch(
         &mut self,
-        now: u64,
+        now: NodeMs,
         sequence: u64,
         client: u64,
         timeout: u32,
         max: u32,
     ) -> Result<(), NotYours> {
-        self.flight.touch(now, sequence, client, timeout, max)?;
+        self.flight.touch(now.0, sequence, client, timeout, max)?;
         if self.asks.len() < ASKS_MAX {
             self.put(Ask::Touch { sequence, timeout });
         }
@@ -287,9 +287,9 @@ impl Inbound {
     }
 
     /// Give timed-out messages back to the owner. Return how many each consumer lost.
-    pub(super) fn expire(&mut self, now: u64) -> BTreeMap<u64, u64> {
+    pub(super) fn expire(&mut self, now: NodeMs) -> BTreeMap<u64, u64> {
         let mut lost = BTreeMap::new();
-        for (sequence, slot) in self.flight.expire(now) {
+        for (sequence, slot) in self.flight.expire(now.0) {
             *lost.entry(slot.client).or_default() += 1;
             self.put(Ask::GiveBack { sequence, how: GiveBack::TimedOut });
         }
@@ -312,14 +312,14 @@ impl Inbound {
     /// top of what is left of it.
     pub(super) fn detach(
         &mut self,
-        now: u64,
+        now: NodeMs,
         extra: u32,
         wanted: impl FnMut(&Slot) -> bool,
     ) -> Vec<(u64, Slot)> {
         let detached = self.flight.window.extract(0, u64::MAX, wanted);
         for (sequence, slot) in &detached {
             let left =
-                u32::try_from(slot.deadline().saturating_sub(now)).unwrap_or(u32::MAX).saturating_add(extra);
+                u32::try_from(NodeMs(slot.deadline()).since(now)).unwrap_or(u32::MAX).saturating_add(extra);
             self.put(Ask::Detach { sequence: *sequence, left });
         }
         detached
@@ -453,8 +453,8 @@ mod tests {
     fn messages_go_to_who_wants_them_and_answers_to_the_owner() {
         let mut inbound = inbound(TAG, &[5, 6, 7, 9]);
         let mut out = Output::new();
-        assert_eq!(inbound.hand_over(0, &mut want(1, 2), &mut out), (2, BTreeMap::new()));
-        assert_eq!(inbound.hand_over(0, &mut want(2, 9), &mut out), (2, BTreeMap::new()));
+        assert_eq!(inbound.hand_over(NodeMs::ZERO, &mut want(1, 2), &mut out), (2, BTreeMap::new()));
+        assert_eq!(inbound.hand_over(NodeMs::ZERO, &mut want(2, 9), &mut out), (2, BTreeMap::new()));
         assert_eq!(ids(&out), [5, 6, 7, 9].map(|sequence| MessageId::new(TAG, sequence)));
         assert_eq!((inbound.arrived(), inbound.in_flight()), (0, 4));
         assert_eq!(finish(&mut inbound, 7, 1), Err(NotYours::OtherClient));
@@ -462,7 +462,7 @@ mod tests {
         finish(&mut inbound, 6, 1).unwrap();
         assert_eq!(finish(&mut inbound, 6, 1), Err(NotYours::NotInFlight));
         inbound.requeue(7, 2, 30).unwrap();
-        inbound.touch(10, 9, 2, 500, 800).unwrap();
+        inbound.touch(NodeMs(10), 9, 2, 500, 800).unwrap();
         inbound.release(2);
         let lost = GiveBack::Lost;
         let expected = [
@@ -479,7 +479,7 @@ mod tests {
     fn ids_of_two_owners_with_one_tag_differ() {
         let mut inbound = inbound(8, &[1, 2]);
         let mut out = Output::new();
-        inbound.hand_over(0, &mut want(1, 9), &mut out);
+        inbound.hand_over(NodeMs::ZERO, &mut want(1, 9), &mut out);
         assert_eq!(ids(&out), [1, 2].map(|sequence| MessageId::new(8, sequence)));
         finish(&mut inbound, 2, 1).unwrap();
         assert_eq!(asks(&mut inbound), [Ask::Finish { first: 2, count: 1 }]);
@@ -492,7 +492,7 @@ mod tests {
         let unseen = |sequence| Ask::GiveBack { sequence, how: GiveBack::Unseen };
         assert_eq!(asks(&mut inbound), [unseen(2), unseen(3)]);
         let mut out = Output::new();
-        assert_eq!(inbound.hand_over(0, &mut want(1, 9), &mut out).0, 1);
+        assert_eq!(inbound.hand_over(NodeMs::ZERO, &mut want(1, 9), &mut out).0, 1);
         assert_eq!(ids(&out), [MessageId::new(TAG, 1)]);
         assert_eq!(inbound.give_back(2), 0);
     }
@@ -509,7 +509,7 @@ mod tests {
             inbound.returned = keeps_order.then(Returned::default);
             inbound.give_back(2);
             batches.iter().for_each(|batch| inbound.arrive(frames(batch), batch.len() as u32).unwrap());
-            inbound.hand_over(0, &mut want(1, 99), &mut out);
+            inbound.hand_over(NodeMs::ZERO, &mut want(1, 99), &mut out);
             assert_eq!(Vec::from_iter(ids(&out).iter().map(|id| id.sequence())), expected);
         }
     }
@@ -517,20 +517,23 @@ mod tests {
     #[test]
     fn a_delivery_times_out_and_a_touched_one_later() {
         let mut inbound = inbound(TAG, &[1, 2]);
-        inbound.hand_over(0, &mut want(1, 9), &mut Output::new());
-        inbound.touch(900, 2, 1, 1_000, 5_000).unwrap();
+        inbound.hand_over(NodeMs::ZERO, &mut want(1, 9), &mut Output::new());
+        inbound.touch(NodeMs(900), 2, 1, 1_000, 5_000).unwrap();
         asks(&mut inbound);
-        assert_eq!(inbound.expire(1_100), BTreeMap::from([(1, 1)]));
+        assert_eq!(inbound.expire(NodeMs(1_100)), BTreeMap::from([(1, 1)]));
         assert_eq!(asks(&mut inbound), [Ask::GiveBack { sequence: 1, how: GiveBack::TimedOut }]);
-        assert_eq!(inbound.expire(2_000), BTreeMap::from([(1, 1)]));
+        assert_eq!(inbound.expire(NodeMs(2_000)), BTreeMap::from([(1, 1)]));
     }
 
     #[test]
     fn what_the_owner_sends_again_is_taken_from_whoever_had_it() {
         let mut inbound = inbound(TAG, &[1]);
-        inbound.hand_over(0, &mut want(1, 9), &mut Output::new());
+        inbound.hand_over(NodeMs::ZERO, &mut want(1, 9), &mut Output::new());
         inbound.arrive(frames(&[1]), 1).unwrap();
-        assert_eq!(inbound.hand_over(0, &mut want(2, 9), &mut Output::new()), (1, BTreeMap::from([(1, 1)])));
+        assert_eq!(
+            inbound.hand_over(NodeMs::ZERO, &mut want(2, 9), &mut Output::new()),
+            (1, BTreeMap::from([(1, 1)]))
+        );
         assert_eq!(finish(&mut inbound, 1, 1), Err(NotYours::OtherClient));
     }
 
@@ -540,7 +543,7 @@ mod tests {
         let mut keep = [true, false, true].into_iter();
         let mut sample = || keep.next().unwrap();
         let mut want = Want { sample: Some(&mut sample), ..want(1, 9) };
-        assert_eq!(inbound.hand_over(0, &mut want, &mut Output::new()).0, 2);
+        assert_eq!(inbound.hand_over(NodeMs::ZERO, &mut want, &mut Output::new()).0, 2);
         assert_eq!(asks(&mut inbound), [Ask::Finish { first: 2, count: 1 }]);
         assert_eq!(inbound.holders(), BTreeMap::from([(1, 2)]));
     }

@@ -29,7 +29,7 @@ use tokio::{
 
 use super::{
     Origin, Relays, acks,
-    feed::{FarEnd, Feed},
+    feed::{FarEnd, Feed, NEVER},
     resume::messages::{self, GOODBYE, Report, WHAT_AGE},
     suspects,
 };
@@ -221,7 +221,7 @@ async fn hear(
 ) -> io::Result<()> {
     let mut is_first_report = true;
     loop {
-        feed.advance(relays.broker.clock().now());
+        feed.advance(relays.broker.clock().node_ms());
         while let Some((tell, head)) = Tell::decode(&input).map_err(io::Error::other)? {
             let Tell::Messages { count, len } = tell else {
                 if let Some(delivery) = suspects::parse(&input[..head]) {
@@ -278,12 +278,12 @@ async fn speak(
         if stop.is_asked() && !std::mem::replace(&mut is_closing, true) {
             note_end(feed, origin);
             // NSQ's consumers go with a node that stops, and get no further link from one that leaves the mesh.
-            feed.begin_closing(clock.now(), link, has_successor && !relays.broker.is_handing_over());
+            feed.begin_closing(clock.node_ms(), link, has_successor && !relays.broker.is_handing_over());
             if feed.history.is_some() && feed.is_idle() && !relays.broker.is_handing_over() {
                 send.write(GOODBYE.to_vec()).await?;
             }
         }
-        let (asks, next) = feed.take_asks(clock.now(), link);
+        let (asks, next) = feed.take_asks(clock.node_ms(), link);
         if let Some(asks) = asks {
             send.write(asks).await?;
             continue;
@@ -291,12 +291,12 @@ async fn speak(
         if is_closing && feed.has_closed(link) {
             return Ok(());
         }
-        let mut due = pin!(sleep_until(clock.instant(next.unwrap_or_default())));
+        let mut due = pin!(sleep_until(clock.instant(next.unwrap_or_default().0)));
         poll_fn(|cx| {
             stop.signal.register(cx);
-            let (has_asks, now_next) = feed.pending(clock.now(), link);
+            let (has_asks, now_next) = feed.pending(clock.node_ms(), link);
             let is_due = next.is_some() && due.as_mut().poll(cx).is_ready();
-            let is_earlier = now_next < next.unwrap_or(u64::MAX);
+            let is_earlier = now_next < next.unwrap_or(NEVER);
             let goes_on_closing = if is_closing { feed.has_closed(link) } else { stop.is_asked() };
             let wakes = has_asks || is_due || is_earlier || goes_on_closing;
             if wakes { Poll::Ready(()) } else { Poll::Pending }

@@ -426,7 +426,7 @@ impl Relays {
         look: &mut Look<'_>,
     ) {
         let Look { view, shown, now, .. } = *look;
-        let parked = fed.feed.tend_parked(self.broker.clock().now());
+        let parked = fed.feed.tend_parked(self.broker.clock().node_ms());
         (fed.has_parked, fed.missing) = (!parked.is_empty(), 0);
         fed.due = fed.has_parked.then_some(now + TICK);
         fed.invitations.retain(|_, until| now < *until);

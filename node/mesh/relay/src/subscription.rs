@@ -14,7 +14,7 @@ use bruit_delivery::{
 };
 use bruit_gossip::NodeId;
 use bruit_journal::admission::Refused;
-use bruit_wire::{ChannelName, MessageId, TopicName, relay::GiveBack};
+use bruit_wire::{ChannelName, MessageId, NodeMs, TopicName, relay::GiveBack};
 use tokio::time::Instant;
 
 use super::{
@@ -93,7 +93,7 @@ impl Relays {
         let was_deleted = || self.mesh.view().channel_was_deleted(topic_name.as_str(), channel_name.as_str());
         let bookmark = bookmark.filter(|_| channel_name.is_ephemeral() && !was_deleted());
         let now = Instant::now();
-        let history = bookmark.map(|it| History::from_bookmark(it, now, self.broker.clock().mesh_ms().0));
+        let history = bookmark.map(|it| History::from_bookmark(it, now, self.broker.clock().mesh_ms()));
 
         // An ephemeral channel may be disappearing just now; the second attempt creates it again.
         for _ in 0..2 {
@@ -158,7 +158,7 @@ impl Subscription {
     pub fn bookmark(&self) -> Option<Bookmark> {
         let history = self.feed.as_ref()?.history.as_ref()?;
         let own = (self.relays.mesh.node_id(), &self.channel.consumed());
-        Some(history.lock().bookmark(own, Instant::now(), self.relays.broker.clock().mesh_ms().0))
+        Some(history.lock().bookmark(own, Instant::now(), self.relays.broker.clock().mesh_ms()))
     }
 
     /// How many messages an `#ephemeral` channel is known to have missed so far.
@@ -296,7 +296,7 @@ impl Subscription {
     /// Take all deliveries from the client, and leave them in flight at the nodes that serve their messages.
     pub fn detach(&self) {
         let now = self.now();
-        let left = |slot: Slot| u32::try_from(slot.deadline().saturating_sub(now)).unwrap_or(u32::MAX);
+        let left = |slot: Slot| u32::try_from(NodeMs(slot.deadline()).since(now)).unwrap_or(u32::MAX);
         let own =
             self.channel.deliveries(&self.client).into_iter().map(|(sequence, slot)| (sequence, left(slot)));
         self.channel.detach(&self.client, &Vec::from_iter(own));
@@ -331,8 +331,8 @@ impl Subscription {
         self.channel.has_rate()
     }
 
-    fn now(&self) -> u64 {
-        self.relays.broker.clock().now()
+    fn now(&self) -> NodeMs {
+        self.relays.broker.clock().node_ms()
     }
 
     fn is_own(&self, id: MessageId) -> bool {

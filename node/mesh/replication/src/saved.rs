@@ -9,6 +9,7 @@ use bruit_config::Config;
 use bruit_env::Env;
 use bruit_gossip::{Identity, NodeId};
 use bruit_journal::numbering::Numbering;
+use bruit_wire::WallMs;
 use tokio::sync::oneshot;
 
 use super::Replication;
@@ -78,8 +79,8 @@ pub async fn numbering(config: &Config, env: &Env, identity: Identity) -> io::Re
         return Ok(Numbering::default());
     }
 
-    let written = lines.iter().find_map(|line| line.strip_prefix(WRITTEN)?.parse().ok());
-    let age = written.map_or(0, |written| env.wall_ms().saturating_sub(written));
+    let written = lines.iter().find_map(|line| line.strip_prefix(WRITTEN)?.parse().ok().map(WallMs));
+    let age = written.map_or(0, |written| WallMs(env.wall_ms()).since(written));
     // Also before the first replica: a backup from then has to tell its age, too. A node starts even if its disk is full.
     if let Err(error) = write(env, &config.data_path, &holders(&lines)).await {
         tracing::warn!("cannot note the time of this start in {}: {error}", config.data_path.display());

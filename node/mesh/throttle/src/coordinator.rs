@@ -18,7 +18,7 @@ use bruit_cluster::{
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{NodeId, View};
 use bruit_policy::Throttle;
-use bruit_wire::{ChannelName, TopicName, peer::Purpose};
+use bruit_wire::{ChannelName, NodeMs, TopicName, peer::Purpose};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -80,8 +80,8 @@ impl Coordinator {
         Self { env, broker, mesh, exit, ledgers, next_participant, changed_at }
     }
 
-    pub(crate) fn now(&self) -> u64 {
-        self.broker.clock().now()
+    pub(crate) fn now(&self) -> NodeMs {
+        self.broker.clock().node_ms()
     }
 
     /// Run a task on the thread of the channels, until the node exits.
@@ -119,8 +119,8 @@ impl Coordinator {
         chosen(&self.mesh.view(), queue, self.within_reach().into_iter())
     }
 
-    pub(crate) fn changed_at(&self) -> u64 {
-        self.changed_at.load(Relaxed)
+    pub(crate) fn changed_at(&self) -> NodeMs {
+        NodeMs(self.changed_at.load(Relaxed))
     }
 
     /// Open a link to a node, which may be this one.
@@ -149,7 +149,7 @@ impl Coordinator {
             let (shown, has_started) = (self.mesh.views_shown(), self.mesh.has_started());
             let now = Vec::from_iter(candidates(&self.mesh.view()));
             if has_started && !now.is_empty() && now != last {
-                self.changed_at.store(self.now().max(1), Relaxed);
+                self.changed_at.store(self.now().0.max(1), Relaxed);
                 last = now;
             }
 
@@ -162,11 +162,11 @@ impl Coordinator {
     }
 
     /// When the handover to a new ledger has begun, if there is anybody to hand over.
-    fn handover_began(&self) -> Option<u64> {
+    fn handover_began(&self) -> Option<NodeMs> {
         match self.changed_at() {
-            0 if self.mesh.view().members().len() <= 1 => None,
+            NodeMs::ZERO if self.mesh.view().members().len() <= 1 => None,
             // The change has not been noted yet.
-            0 => Some(self.now()),
+            NodeMs::ZERO => Some(self.now()),
             changed_at => Some(changed_at),
         }
     }
@@ -174,10 +174,10 @@ impl Coordinator {
     /// Keep a ledger closed for the next moment, if the handover that `began` at some time goes on. Return whether it does.
     ///
     /// An overload prolongs a handover, but only for as long as it lasts.
-    fn await_handover(&self, ledger: &mut Ledger, began: u64, now: u64) -> bool {
-        let end = began + millis(self.mesh.patience_with_all(Duration::from_millis(HANDOVER)).limit());
+    fn await_handover(&self, ledger: &mut Ledger, began: NodeMs, now: NodeMs) -> bool {
+        let end = began.plus(millis(self.mesh.patience_with_all(Duration::from_millis(HANDOVER)).limit()));
         if now < end {
-            ledger.open_no_sooner(end.min(now + HANDOVER / 4));
+            ledger.open_no_sooner(end.min(now.plus(HANDOVER / 4)));
         }
         now < end
     }
@@ -279,7 +279,7 @@ impl Coordinator {
     ) {
         let throttle = || self.broker.policies().throttle(queue.0.as_str(), queue.1.as_str());
         let mut handover = self.handover_began();
-        let opens = handover.map_or(0, |began| began + HANDOVER);
+        let opens = handover.map_or(NodeMs::ZERO, |began| began.plus(HANDOVER));
         let Some(mut ledger) = throttle().or(offered).map(|it| Ledger::new(it, self.now(), opens)) else {
             return;
         };
@@ -291,11 +291,8 @@ impl Coordinator {
         let (mut links, mut checked, mut chosen) = (BTreeMap::new(), None, None);
         loop {
             // Without keepers there is only the bucket to fill.
-            let pause = if links.is_empty() {
-                HANDOVER / 2
-            } else {
-                ledger.next_step(self.now()).saturating_sub(self.now())
-            };
+            let pause =
+                if links.is_empty() { HANDOVER / 2 } else { ledger.next_step(self.now()).since(self.now()) };
             let first = timeout(Duration::from_millis(pause), events.recv()).await.ok().flatten();
             let now = self.now();
             handover = handover.filter(|began| self.await_handover(&mut ledger, *began, now));

@@ -1,4 +1,4 @@
-//! Divides one channel's limits among its *participants*, the parts that ask for a share. Pure: time is an argument, in ms.
+//! Divides one channel's limits among its *participants*, the parts that ask for a share. Pure: time is an argument, and spans are in ms.
 //!
 //! **Rate.** There is one token bucket. Participants that ask get equal parts of what is in it, and where that is less than one each,
 //! they take turns. Participants save tokens up for consumers that take batches. Until those are spent they take room in the bucket, so
@@ -22,6 +22,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use bruit_gossip::NodeId;
 use bruit_policy::{Rate, Throttle};
+use bruit_wire::NodeMs;
 
 use crate::messages::{Demand, Grant};
 
@@ -52,23 +53,23 @@ pub(crate) fn is_slow(throttle: Throttle) -> bool {
 pub(crate) struct Ledger {
     throttle: Throttle,
     /// Nothing is granted before this time. Participants may hold shares from another coordinator, and have yet to report them.
-    opens: u64,
+    opens: NodeMs,
     bucket: Bucket,
     participants: BTreeMap<ParticipantId, Participant>,
     /// The permits of participants that have vanished, by owner, each with when they are free.
-    lingering: BTreeMap<NodeId, (u64, u64)>,
+    lingering: BTreeMap<NodeId, (u64, NodeMs)>,
     /// Counts the times that a participant has got something.
     turns: u64,
     /// Until when tokens count as lacking, as being left over, and permits as lacking.
-    lacks_tokens: u64,
-    has_spare_tokens: u64,
-    lacks_permits: u64,
+    lacks_tokens: NodeMs,
+    has_spare_tokens: NodeMs,
+    lacks_permits: NodeMs,
 }
 
 /// Its content is counted in tokens times the rate's `per_ms`, so that each ms adds a whole number.
 struct Bucket {
     content: u128,
-    filled: u64,
+    filled: NodeMs,
 }
 
 #[derive(Default)]
@@ -86,7 +87,7 @@ struct Participant {
     /// When it last got tokens and permits, by [`Ledger::turns`], and when it last got permits by the clock.
     tokens_turn: u64,
     permits_turn: u64,
-    raised_at: u64,
+    raised_at: NodeMs,
     is_owed_an_answer: bool,
 }
 
@@ -107,7 +108,7 @@ impl Participant {
 }
 
 impl Ledger {
-    pub(crate) fn new(throttle: Throttle, now: u64, opens: u64) -> Self {
+    pub(crate) fn new(throttle: Throttle, now: NodeMs, opens: NodeMs) -> Self {
         Self {
             throttle,
             opens,
@@ -118,9 +119,9 @@ impl Ledger {
             participants: BTreeMap::new(),
             lingering: BTreeMap::new(),
             turns: 0,
-            lacks_tokens: 0,
-            has_spare_tokens: 0,
-            lacks_permits: 0,
+            lacks_tokens: NodeMs::ZERO,
+            has_spare_tokens: NodeMs::ZERO,
+            lacks_permits: NodeMs::ZERO,
         }
     }
 
@@ -129,20 +130,20 @@ impl Ledger {
     }
 
     /// Take into account that the channel has delivered a message `ago` ms before `now`, perhaps under an earlier ledger.
-    pub(crate) fn follow_delivery(&mut self, now: u64, ago: u64) {
+    pub(crate) fn follow_delivery(&mut self, now: NodeMs, ago: u64) {
         let Some(rate) = self.throttle.rate else { return };
         self.fill(now, rate);
         self.bucket.content = self.bucket.content.min(u128::from(ago) * u128::from(rate.count));
     }
 
     /// Add a participant with its first demand. It answers for what an earlier participant of its owner has left in flight.
-    pub(crate) fn join(&mut self, now: u64, id: ParticipantId, owner: NodeId, demand: Demand) {
+    pub(crate) fn join(&mut self, now: NodeMs, id: ParticipantId, owner: NodeId, demand: Demand) {
         self.lingering.remove(&owner);
         self.participants.insert(id, Participant { owner, ..Participant::default() });
         self.hear(now, id, demand);
     }
 
-    pub(crate) fn hear(&mut self, now: u64, id: ParticipantId, demand: Demand) {
+    pub(crate) fn hear(&mut self, now: NodeMs, id: ParticipantId, demand: Demand) {
         if let Some(rate) = self.throttle.rate {
             // The tokens that the participant has spent took room until now.
             self.fill(now, rate);
@@ -160,45 +161,45 @@ impl Ledger {
 
         if let Some(rate) = self.throttle.rate.filter(|_| returned > 0) {
             self.add_content(rate, u128::from(returned) * u128::from(rate.per_ms));
-            self.has_spare_tokens = now + LATELY;
+            self.has_spare_tokens = now.plus(LATELY);
         }
     }
 
     /// Remove a participant. One that has wanted nothing had nothing in flight, and would have asked before it delivered much.
-    pub(crate) fn leave(&mut self, now: u64, id: ParticipantId) {
+    pub(crate) fn leave(&mut self, now: NodeMs, id: ParticipantId) {
         if let Some(participant) =
             self.participants.remove(&id).filter(|participant| participant.demand.permits > 0)
         {
-            self.lingering.insert(participant.owner, (participant.reserved, now + LINGER));
+            self.lingering.insert(participant.owner, (participant.reserved, now.plus(LINGER)));
         }
     }
 
-    pub(crate) const fn is_open(&self, now: u64) -> bool {
+    pub(crate) fn is_open(&self, now: NodeMs) -> bool {
         now >= self.opens
     }
 
     /// Grant nothing before a time, and gather no tokens either.
-    pub(crate) fn open_no_sooner(&mut self, at: u64) {
+    pub(crate) fn open_no_sooner(&mut self, at: NodeMs) {
         self.opens = self.opens.max(at);
         self.bucket.filled = self.bucket.filled.max(at);
     }
 
     /// Grant nothing for another [`HANDOVER`].
-    pub(crate) fn stay_closed(&mut self, now: u64) {
-        self.opens = self.opens.max(now + HANDOVER);
+    pub(crate) fn stay_closed(&mut self, now: NodeMs) {
+        self.opens = self.opens.max(now.plus(HANDOVER));
     }
 
     /// Whether messages may be in flight that no participant has reported.
-    pub(crate) fn is_unsure(&self, now: u64) -> bool {
+    pub(crate) fn is_unsure(&self, now: NodeMs) -> bool {
         self.throttle.concurrency.is_some() && (now < self.opens || !self.lingering.is_empty())
     }
 
     /// Keep the permits of those messages for another [`HANDOVER`]. A ledger that has not opened does not know how many they are.
-    pub(crate) fn stay_unsure(&mut self, now: u64) {
+    pub(crate) fn stay_unsure(&mut self, now: NodeMs) {
         if now < self.opens {
             self.stay_closed(now);
         }
-        self.lingering.values_mut().for_each(|(_, until)| *until = (*until).max(now + HANDOVER));
+        self.lingering.values_mut().for_each(|(_, until)| *until = (*until).max(now.plus(HANDOVER)));
     }
 
     /// Whether a new ledger would grant no more than this one.
@@ -209,7 +210,7 @@ impl Ledger {
     }
 
     /// Decide what to tell the participants.
-    pub(crate) fn step(&mut self, now: u64) -> Vec<(ParticipantId, Grant)> {
+    pub(crate) fn step(&mut self, now: NodeMs) -> Vec<(ParticipantId, Grant)> {
         self.lingering.retain(|_, (_, until)| *until > now);
         let is_open = self.is_open(now);
         let tokens = self.throttle.rate.filter(|_| is_open).map(|rate| self.hand_out_tokens(now, rate));
@@ -264,16 +265,19 @@ impl Ledger {
     }
 
     /// When to [`step`](Self::step) again, unless a participant says something before.
-    pub(crate) fn next_step(&self, now: u64) -> u64 {
+    pub(crate) fn next_step(&self, now: NodeMs) -> NodeMs {
         let is_asked = self.participants.values().any(|participant| participant.lacking_tokens() > 0);
-        let token =
-            self.throttle.rate.filter(|_| is_asked).map(|rate| self.bucket.next_token(rate).max(now + ROUND));
-        if now < self.opens { self.opens } else { token.unwrap_or(u64::MAX).min(now + SLICE / 5) }
+        let token = self
+            .throttle
+            .rate
+            .filter(|_| is_asked)
+            .map(|rate| self.bucket.next_token(rate).max(now.plus(ROUND)));
+        if now < self.opens { self.opens } else { token.unwrap_or(NodeMs(u64::MAX)).min(now.plus(SLICE / 5)) }
     }
 
-    fn fill(&mut self, now: u64, rate: Rate) {
-        let passed = now.saturating_sub(self.bucket.filled);
-        self.bucket.filled += passed;
+    fn fill(&mut self, now: NodeMs, rate: Rate) {
+        let passed = now.since(self.bucket.filled);
+        self.bucket.filled = self.bucket.filled.max(now);
         self.add_content(rate, u128::from(passed) * u128::from(rate.count));
     }
 
@@ -290,7 +294,7 @@ impl Ledger {
             .sum()
     }
 
-    fn hand_out_tokens(&mut self, now: u64, rate: Rate) -> BTreeMap<ParticipantId, u64> {
+    fn hand_out_tokens(&mut self, now: NodeMs, rate: Rate) -> BTreeMap<ParticipantId, u64> {
         self.fill(now, rate);
 
         let mut asking = Vec::from_iter(
@@ -302,7 +306,7 @@ impl Ledger {
         let shares =
             divide_by_priority((self.bucket.content / u128::from(rate.per_ms)) as u64, &asking, &wants);
         if shares != wants {
-            self.lacks_tokens = now + LATELY;
+            self.lacks_tokens = now.plus(LATELY);
         }
 
         let mut granted = BTreeMap::new();
@@ -329,7 +333,7 @@ impl Ledger {
     }
 
     /// Return the permits of each participant.
-    fn move_permits(&mut self, now: u64, limit: u64) -> BTreeMap<ParticipantId, u64> {
+    fn move_permits(&mut self, now: NodeMs, limit: u64) -> BTreeMap<ParticipantId, u64> {
         let taken = self.taken_permits();
         let mut free = limit.saturating_sub(taken);
 
@@ -338,7 +342,7 @@ impl Ledger {
         participants.sort_by_key(|(_, participant)| {
             (
                 Reverse(participant.demand.priority),
-                participant.told.permits == 0 || now >= participant.raised_at + SLICE,
+                participant.told.permits == 0 || now >= participant.raised_at.plus(SLICE),
                 participant.permits_turn,
             )
         });
@@ -348,7 +352,7 @@ impl Ledger {
             participant.demand.was_full || participant.told.permits == 0
         };
         if shares != wants && participants.iter().all(is_used) {
-            self.lacks_permits = now + LATELY;
+            self.lacks_permits = now.plus(LATELY);
         }
         // What nobody wants is lent to all, so that their next message need not ask.
         let lent = (limit - shares.iter().sum::<u64>()).checked_div(participants.len() as u64).unwrap_or(0);
@@ -390,9 +394,9 @@ impl Bucket {
         (u128::from(FIRST_BURST) * u128::from(rate.count)).max(rate.per_ms.into())
     }
 
-    fn next_token(&self, rate: Rate) -> u64 {
+    fn next_token(&self, rate: Rate) -> NodeMs {
         let lacking = u128::from(rate.per_ms).saturating_sub(self.content);
-        self.filled.saturating_add(lacking.div_ceil(u128::from(rate.count)) as u64)
+        self.filled.plus(lacking.div_ceil(u128::from(rate.count)) as u64)
     }
 }
 

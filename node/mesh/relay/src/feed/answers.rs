@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bruit_delivery::{client::Client, window::NotYours};
-use bruit_wire::{MessageId, relay::GiveBack};
+use bruit_wire::{MessageId, NodeMs, relay::GiveBack};
 use tokio::time::Instant;
 
 use super::Feed;
@@ -66,7 +66,7 @@ impl Feed {
     /// The client does not hold the message.
     pub(crate) fn touch(
         &self,
-        now: u64,
+        now: NodeMs,
         client: &Client,
         id: MessageId,
         timeout: u32,

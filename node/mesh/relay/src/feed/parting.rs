@@ -16,7 +16,7 @@ use std::{
 use bruit_delivery::client::Client;
 use bruit_gossip::NodeId;
 use bruit_wire::{
-    MessageId,
+    MessageId, NodeMs,
     relay::{Ask, InvalidRelay},
 };
 use tokio::sync::oneshot;
@@ -32,8 +32,8 @@ const PARKED_MAX: u64 = 3_600_000;
 pub(super) struct Parked {
     pub(super) far_end: FarEnd,
     pub(super) inbound: Inbound,
-    /// When the link ended, in ms of node time.
-    since: u64,
+    /// When the link ended.
+    since: NodeMs,
 }
 
 /// The confirmations that a link has asked for.
@@ -100,7 +100,7 @@ impl Feed {
     }
 
     /// Detach all deliveries of a consumer that gives receipts.
-    pub(crate) fn detach(&self, now: u64, client: &Client) {
+    pub(crate) fn detach(&self, now: NodeMs, client: &Client) {
         let mut state = self.state.lock();
         let links = state.links.values_mut();
         let detached: usize =
@@ -117,7 +117,7 @@ impl Feed {
 
     /// Have a link take no more messages, and detach the leases of workers. If it `parks`, detach the deliveries of NSQ's
     /// consumers too; otherwise the owner delivers those again.
-    pub(crate) fn begin_closing(&self, now: u64, owner: NodeId, parks: bool) {
+    pub(crate) fn begin_closing(&self, now: NodeMs, owner: NodeId, parks: bool) {
         let state = &mut *self.state.lock();
         let Some(link) = state.links.get_mut(&owner) else { return };
         link.is_closing = true;
@@ -159,7 +159,7 @@ impl Feed {
     }
 
     /// End the parked deliveries whose time is up. Return the owners for which answers wait or may come.
-    pub(crate) fn tend_parked(&self, now: u64) -> Vec<NodeId> {
+    pub(crate) fn tend_parked(&self, now: NodeMs) -> Vec<NodeId> {
         let mut state = self.state.lock();
         if state.parked.is_empty() {
             return Vec::new();
@@ -167,7 +167,7 @@ impl Feed {
         let expired = Vec::from_iter(state.parked.values_mut().map(|parked| parked.inbound.expire(now)));
         expired.iter().for_each(|lost| state.lose(lost));
         state.parked.retain(|_, Parked { inbound, since, .. }| {
-            inbound.in_flight() > 0 || (inbound.has_asks() && now < *since + PARKED_MAX)
+            inbound.in_flight() > 0 || (inbound.has_asks() && now < since.plus(PARKED_MAX))
         });
         state.parked.keys().copied().collect()
     }

@@ -7,6 +7,7 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bruit_broker::millis;
 use bruit_gossip::NodeId;
+use bruit_wire::NodeMs;
 
 use super::{Feed, FeedState, Link};
 use crate::{
@@ -23,7 +24,7 @@ impl Feed {
     }
 
     /// Tell the time before handing in what a link has brought.
-    pub(crate) fn advance(&self, now: u64) {
+    pub(crate) fn advance(&self, now: NodeMs) {
         self.state.lock().pacing.advance(now);
     }
 }

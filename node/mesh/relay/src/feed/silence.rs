@@ -8,19 +8,20 @@
 //!
 //! This is only for `#ephemeral` channels. The others are shared by many nodes, where a message that goes back has waited in vain.
 
+use bruit_wire::NodeMs;
+
 use super::Link;
 
 /// How long an owner has to respond, in ms, and how many round trips it gets on top.
 const PATIENCE: u64 = 200;
 const TRIPS: u64 = 3;
 
-/// Times are in ms of node time.
 #[derive(Debug, Default)]
 pub(super) struct Silence {
     /// Since when a response is awaited.
-    since: Option<u64>,
+    since: Option<NodeMs>,
     is_overdue: bool,
-    /// How long the last messages were awaited.
+    /// How long the last messages were awaited, in ms.
     last_wait: u64,
 }
 
@@ -29,8 +30,8 @@ impl Silence {
         (self.since, self.is_overdue) = (None, false);
     }
 
-    pub(super) fn hear_messages(&mut self, now: u64) {
-        self.last_wait = self.since.map_or(0, |since| now.saturating_sub(since));
+    pub(super) fn hear_messages(&mut self, now: NodeMs) {
+        self.last_wait = self.since.map_or(0, |since| now.since(since));
         self.hear_state();
     }
 }
@@ -59,17 +60,17 @@ impl Link {
     /// Have the link's task [look at the time](Self::time_silence), if a silence has begun.
     pub(super) fn notice_silence(&mut self) {
         if self.silence.as_ref().is_some_and(|it| it.since.is_none()) && self.owes_response() {
-            self.scheduled = 0;
+            self.scheduled = NodeMs::ZERO;
             self.signal.wake();
         }
     }
 
     /// Return when the response will be overdue, unless none is awaited or it is so already.
-    pub(super) fn time_silence(&mut self, now: u64) -> Option<u64> {
+    pub(super) fn time_silence(&mut self, now: NodeMs) -> Option<NodeMs> {
         let owes_response = self.owes_response();
         let silence = self.silence.as_mut().filter(|_| owes_response)?;
         let patience = (PATIENCE + TRIPS * self.distance).max(2 * silence.last_wait);
-        let at = *silence.since.get_or_insert(now) + patience;
+        let at = silence.since.get_or_insert(now).plus(patience);
         silence.is_overdue = at <= now;
         (now < at).then_some(at)
     }

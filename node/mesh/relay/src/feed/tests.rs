@@ -62,7 +62,7 @@ fn frames(tag: u16, sequences: &[u64]) -> Bytes {
 impl Model {
     /// Read the feed's requests, and send what its credit allows.
     fn turn(&mut self, feed: &Feed, owner: u64) {
-        let (asks, _) = feed.take_asks(0, id(owner));
+        let (asks, _) = feed.take_asks(NodeMs::ZERO, id(owner));
         let mut asks = asks.as_deref().unwrap_or_default();
         let mut owes = false;
         while let Some((ask, len)) = Ask::decode(asks).unwrap() {
@@ -118,7 +118,7 @@ fn take(feed: &Feed, client: &Client) -> (Handed, Vec<MessageId>) {
         sample: None,
         whole_keys: false,
     };
-    let handed = feed.hand_over(0, client, &mut want, &mut out);
+    let handed = feed.hand_over(NodeMs::ZERO, client, &mut want, &mut out);
     let mut ids = Vec::new();
     for frames in &out {
         let mut rest = &frames[..];
@@ -188,18 +188,18 @@ fn packets(ready: u64, spacing: u64, times: &[u64]) -> Vec<u64> {
         model.turn(&feed, 1);
         model.arrive(&feed, 1);
     }
-    let (mut ids, mut alarm) = (take(&feed, &client).1.into_iter(), u64::MAX);
+    let (mut ids, mut alarm) = (take(&feed, &client).1.into_iter(), NEVER);
     let sends = |now: &u64| {
         if times.contains(now) {
             feed.finish(&client, &[ids.next().unwrap()], |_, why| panic!("{why:?}"));
             feed.balance(0);
-        } else if *now < alarm {
+        } else if NodeMs(*now) < alarm {
             return false;
         }
-        let is_due = feed.pending(*now, id(1)).0;
-        let (asks, next) = feed.take_asks(*now, id(1));
+        let is_due = feed.pending(NodeMs(*now), id(1)).0;
+        let (asks, next) = feed.take_asks(NodeMs(*now), id(1));
         assert_eq!(asks.is_some(), is_due);
-        alarm = next.unwrap_or(u64::MAX);
+        alarm = next.unwrap_or(NEVER);
         is_due
     };
     (0..100).filter(sends).collect()
@@ -265,7 +265,7 @@ fn a_timeout_makes_room_at_a_subscriber_but_not_where_workers_pull() {
             owner.arrive(&feed, 1);
         }
 
-        feed.take_asks(61_000, id(1));
+        feed.take_asks(NodeMs(61_000), id(1));
         assert_eq!(client.in_flight.load(Ordering::Relaxed), 0);
         owner.turn(&feed, 1);
         assert_eq!(owner.sent, sent);
@@ -313,7 +313,7 @@ fn no_two_links_have_messages_of_one_id() {
     }
     feed.balance(0);
     for (owner, tag) in [(1, 999), (2, 7), (3, 7)] {
-        let _ = feed.take_asks(0, id(owner));
+        let _ = feed.take_asks(NodeMs::ZERO, id(owner));
         feed.arrive(id(owner), frames(tag, &[1, 2]), 2).unwrap();
     }
     let (_, ids) = take(&feed, &client);
@@ -383,11 +383,11 @@ fn news_of_messages_gets_credit_or_else_one_pass() {
     feed.join(&client);
     let answer = |owner: u64, waiting| {
         feed.told(id(owner), Tell::State { serial: 0, limit: 0, waiting, served: false }).unwrap();
-        feed.take_asks(0, id(owner)).0.map(|asks| Ask::decode(&asks).unwrap().unwrap().0)
+        feed.take_asks(NodeMs::ZERO, id(owner)).0.map(|asks| Ask::decode(&asks).unwrap().unwrap().0)
     };
     for owner in [1, 2] {
         feed.open(id(owner), far_end(owner, owner as u16), Arc::default());
-        feed.take_asks(0, id(owner));
+        feed.take_asks(NodeMs::ZERO, id(owner));
     }
     assert!(matches!(answer(1, 1), Some(Ask::Credit { limit: 1, .. })));
     assert_eq!([answer(2, 1), answer(2, 9)], [Some(Ask::Pass), None]);

@@ -7,6 +7,7 @@ use std::{fmt, str::FromStr};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use bruit_broker::Consumed;
 use bruit_gossip::NodeId;
+use bruit_wire::MeshMs;
 use serde::{Deserialize, Serialize};
 
 use super::messages::{Ranges, encode};
@@ -21,8 +22,8 @@ const HEAD_MAX: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bookmark {
     format: u8,
-    /// When the worker first subscribed, in ms of the mesh's time. This counts for the owners that are not listed.
-    pub(crate) subscribed_ms: u64,
+    /// When the worker first subscribed. This counts for the owners that are not listed.
+    pub(crate) subscribed_ms: MeshMs,
     owners: Vec<([u8; 8], Ranges)>,
 }
 
@@ -31,7 +32,10 @@ impl Bookmark {
     pub const TEXT_MAX: usize = 4_096;
 
     /// It takes as many of the `owners` as fit.
-    pub(crate) fn new<'a>(subscribed_ms: u64, owners: impl Iterator<Item = (NodeId, &'a Consumed)>) -> Self {
+    pub(crate) fn new<'a>(
+        subscribed_ms: MeshMs,
+        owners: impl Iterator<Item = (NodeId, &'a Consumed)>,
+    ) -> Self {
         let mut size = HEAD_MAX;
         let entries = owners.map(|(owner, it)| (owner.bits().to_le_bytes(), Ranges::of(it, RANGES_MAX)));
         let fitting = entries.take_while(|entry| {
@@ -71,7 +75,8 @@ mod tests {
     fn a_bookmark_comes_back_as_it_was_and_leaves_out_the_owners_that_do_not_fit() {
         let consumed = Consumed([(0, 1 << 30)].into_iter().collect());
         for (owners, kept) in [(0, 0), (200, 200), (1_000, 203)] {
-            let bookmark = Bookmark::new(u64::MAX, (1..=owners).map(|it| (NodeId::new(it), &consumed)));
+            let bookmark =
+                Bookmark::new(MeshMs(u64::MAX), (1..=owners).map(|it| (NodeId::new(it), &consumed)));
             assert_eq!(bookmark.to_string().parse().as_ref(), Ok(&bookmark));
             assert_eq!(bookmark.owners().filter(|(_, it)| *it == consumed).count(), kept);
         }
@@ -79,7 +84,7 @@ mod tests {
 
     #[test]
     fn other_texts_are_refused() {
-        assert_eq!("AQcA".parse::<Bookmark>().map(|it| it.subscribed_ms), Ok(7));
+        assert_eq!("AQcA".parse::<Bookmark>().map(|it| it.subscribed_ms), Ok(MeshMs(7)));
         for text in ["", "?", "AgcA", "AQcB", "AQf_____Dw", &"AQcA".repeat(2_000)] {
             assert!(text.parse::<Bookmark>().is_err(), "{text}");
         }

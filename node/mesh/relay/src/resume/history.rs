@@ -6,6 +6,7 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use bruit_broker::Consumed;
 use bruit_gossip::NodeId;
+use bruit_wire::MeshMs;
 use tokio::time::Instant;
 
 use super::{
@@ -44,22 +45,21 @@ impl History {
         Self { began: now, earlier: Duration::ZERO, owners: BTreeMap::new(), missed: 0 }
     }
 
-    /// `now_ms` is the mesh's time.
-    pub(crate) fn from_bookmark(bookmark: &Bookmark, now: Instant, now_ms: u64) -> Self {
+    pub(crate) fn from_bookmark(bookmark: &Bookmark, now: Instant, now_ms: MeshMs) -> Self {
         // Both times are rounded down.
-        let earlier = Duration::from_millis(now_ms.saturating_sub(bookmark.subscribed_ms) + 1);
+        let earlier = Duration::from_millis(now_ms.since(bookmark.subscribed_ms) + 1);
         let mut history = Self { earlier, ..Self::new(now) };
         bookmark.owners().for_each(|(owner, consumed)| history.log(owner, now).consumed = consumed);
         history
     }
 
     /// The node's `own` log comes first, and then those that were heard of last.
-    pub(crate) fn bookmark(&self, own: (NodeId, &Consumed), now: Instant, now_ms: u64) -> Bookmark {
+    pub(crate) fn bookmark(&self, own: (NodeId, &Consumed), now: Instant, now_ms: MeshMs) -> Bookmark {
         let mut others = Vec::from_iter(self.owners.iter().filter(|(owner, _)| **owner != own.0));
         others.sort_by_key(|(_, log)| Reverse(log.heard));
         let others = others.into_iter().map(|(owner, log)| (*owner, &log.consumed));
         let age_ms = bruit_broker::millis(self.age(now)) + 1;
-        Bookmark::new(now_ms.saturating_sub(age_ms), [own].into_iter().chain(others))
+        Bookmark::new(now_ms.minus(age_ms), [own].into_iter().chain(others))
     }
 
     /// For how long the channel has wanted messages.

@@ -53,23 +53,23 @@ impl Part {
 fn run(throttle: Throttle, parts: &[(u64, u64)]) -> (Vec<Part>, usize) {
     let mut parts =
         Vec::from_iter(parts.iter().map(|&(delay, takes)| Part { delay, takes, ..Part::default() }));
-    let (mut ledger, mut most, mut due) = (Ledger::new(throttle, 0, 0), 0, 0);
-    (0..parts.len() as u64).for_each(|id| ledger.join(0, id, NodeId::new(id), Demand::default()));
+    let (mut ledger, mut most, mut due) = (Ledger::new(throttle, NodeMs::ZERO, NodeMs::ZERO), 0, 0);
+    (0..parts.len() as u64).for_each(|id| ledger.join(NodeMs::ZERO, id, NodeId::new(id), Demand::default()));
     for now in 0..20_000 {
         for (id, part) in (0..).zip(&mut parts) {
             part.tick(now, throttle);
             while let Some((_, demand)) = part.up.front().copied().filter(|(at, _)| *at <= now) {
                 part.up.pop_front();
-                ledger.hear(now, id, demand);
+                ledger.hear(NodeMs(now), id, demand);
                 due = now;
             }
         }
         if now >= due {
-            for (id, grant) in ledger.step(now) {
+            for (id, grant) in ledger.step(NodeMs(now)) {
                 let part = &mut parts[id as usize];
                 part.down.push_back((now + part.delay, grant));
             }
-            due = ledger.next_step(now);
+            due = ledger.next_step(NodeMs(now)).0;
         }
         most = most.max(parts.iter().map(|part| part.flight.iter().filter(|end| **end > now).count()).sum());
     }
@@ -115,45 +115,51 @@ proptest! {
 
 #[test]
 fn what_is_in_flight_elsewhere_counts_until_it_is_answered_or_its_participant_is_long_gone() {
-    let mut ledger = Ledger::new(Throttle { rate: None, concurrency: Some(3) }, 0, 1000);
+    let mut ledger = Ledger::new(Throttle { rate: None, concurrency: Some(3) }, NodeMs::ZERO, NodeMs(1000));
     let permits = |ledger: &mut Ledger, now| {
-        ledger.step(now);
+        ledger.step(NodeMs(now));
         ledger.participants[&1].told.permits
     };
-    ledger.join(0, 1, NodeId::new(1), Demand { permits: 9, ..Demand::default() });
+    ledger.join(NodeMs::ZERO, 1, NodeId::new(1), Demand { permits: 9, ..Demand::default() });
     assert_eq!(permits(&mut ledger, 999), 0, "others have yet to report");
 
-    ledger.join(999, 2, NodeId::new(2), Demand { in_flight: 2, permits: 2, ..Demand::default() });
+    ledger.join(NodeMs(999), 2, NodeId::new(2), Demand { in_flight: 2, permits: 2, ..Demand::default() });
     assert_eq!(permits(&mut ledger, 1000), 1);
-    ledger.leave(1000, 2);
+    ledger.leave(NodeMs(1000), 2);
     assert_eq!([999 + LINGER, 1000 + LINGER].map(|now| permits(&mut ledger, now)), [1, 3]);
 }
 
 #[test]
 fn a_participant_gets_only_what_those_with_more_urgent_messages_leave() {
-    let mut ledger = Ledger::new(Throttle { rate: None, concurrency: Some(5) }, 0, 0);
+    let mut ledger = Ledger::new(Throttle { rate: None, concurrency: Some(5) }, NodeMs::ZERO, NodeMs::ZERO);
     for (participant, priority, urgent) in [(1, 0, 9), (2, 7, 3), (3, 0, 9), (4, -1, 9)] {
         ledger.join(
-            0,
+            NodeMs::ZERO,
             participant,
             NodeId::new(participant),
             Demand { permits: 9, priority, urgent: Some(urgent), ..Demand::default() },
         );
     }
-    assert_eq!(Vec::from_iter(ledger.step(0).iter().map(|(_, grant)| grant.permits)), [1, 3, 1, 0]);
+    assert_eq!(
+        Vec::from_iter(ledger.step(NodeMs::ZERO).iter().map(|(_, grant)| grant.permits)),
+        [1, 3, 1, 0]
+    );
 }
 
 #[test]
 fn participants_together_save_up_the_tokens_of_a_second_and_no_more() {
-    let mut ledger =
-        Ledger::new(Throttle { rate: Some(Rate { count: 10, per_ms: 1000 }), concurrency: None }, 0, 0);
+    let mut ledger = Ledger::new(
+        Throttle { rate: Some(Rate { count: 10, per_ms: 1000 }), concurrency: None },
+        NodeMs::ZERO,
+        NodeMs::ZERO,
+    );
     let granted = |ledger: &mut Ledger, times: std::ops::Range<u64>| -> u64 {
-        times.step_by(10).flat_map(|now| ledger.step(now)).map(|(_, grant)| grant.tokens).sum()
+        times.step_by(10).flat_map(|now| ledger.step(NodeMs(now))).map(|(_, grant)| grant.tokens).sum()
     };
     let demand = Demand { asked: 100, spent: Some(0), ..Demand::default() };
-    (1..=2).for_each(|participant| ledger.join(0, participant, NodeId::new(participant), demand));
+    (1..=2).for_each(|participant| ledger.join(NodeMs::ZERO, participant, NodeId::new(participant), demand));
     assert_eq!(granted(&mut ledger, 0..5000), 10);
 
-    ledger.hear(5000, 1, Demand { spent: Some(3), ..demand });
+    ledger.hear(NodeMs(5000), 1, Demand { spent: Some(3), ..demand });
     assert_eq!([5000..5090, 5090..9000].map(|times| granted(&mut ledger, times)), [0, 3]);
 }
