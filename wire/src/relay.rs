@@ -15,6 +15,8 @@
 //!           129 4 u16 | serial u32                         confirm
 //!           130 0 u16                                      pass
 //!           131 12 u16 | sequence u64 | delay u32          postpone; a give back follows, for nodes that skip this
+//!           132 8 u16 | microseconds u64                   age
+//!           133 0 u16                                      goodbye
 //! tells     1 tag u16                                      opened
 //!           2                                              absent
 //!           3 count u32 | len u32 | len bytes              messages: NSQ frames, as they were journalled
@@ -23,11 +25,12 @@
 //!           129 4 u16 | serial u32                         confirmed
 //!           130 0 u16                                      idle
 //!           131 8 u16 | priority i64                       priority
-//!           132 10 u16 | sequence u64 | attempts u16       unanswered; `bruit-relay` reads and writes it
-//!           135 1 u16 | allowed u8                         finishes may wait; likewise
+//!           132 10 u16 | sequence u64 | attempts u16       unanswered
+//!           133 0 u16                                      what age
+//!           135 1 u16 | allowed u8                         finishes may wait
 //! ```
 //!
-//! `bruit-relay` also has the asks 132 and 133, the tells 133 and 134, and the end of an open, for `#ephemeral` channels.
+//! `bruit-relay` also has the tell 134 and the end of an open, for `#ephemeral` channels. Both are in postcard.
 //!
 //! Codes from 128 on are followed by a length u16 and that many bytes. A node skips those that it does not know,
 //! and also extra bytes at the end of an open.
@@ -119,6 +122,10 @@ pub enum Ask {
     },
     /// No consumer has room for the messages that wait: tell another node of them.
     Pass,
+    /// For how many microseconds the `#ephemeral` channel has wanted messages. It answers [`Tell::WhatAge`].
+    Age(u64),
+    /// The last consumer of the `#ephemeral` channel has gone.
+    Goodbye,
     /// Something that newer nodes send; skip it.
     Later,
 }
@@ -179,6 +186,17 @@ pub enum Tell {
     Idle,
     /// The highest priority among the messages that wait, from now on. Until this is sent it is the lowest of all.
     Priority(i64),
+    /// The last attempt of a message that is about to come was unanswered.
+    Unanswered {
+        /// The message's sequence number.
+        sequence: u64,
+        /// The attempts that it comes with.
+        attempts: u16,
+    },
+    /// Send [`Ask::Age`]. This comes before [`Opened`](Self::Opened).
+    WhatAge,
+    /// Whether an [`Ask::Finish`] may wait for later ones, from now on. Until this is sent it may not.
+    FinishesMayWait(bool),
     /// Something that newer nodes send; skip it.
     Later,
 }
@@ -259,6 +277,8 @@ impl Ask {
             }
             Self::Confirm { serial } => put_sized(129, &[&serial.to_le_bytes()], out),
             Self::Pass => put_sized(130, &[], out),
+            Self::Age(micros) => put_sized(132, &[&micros.to_le_bytes()], out),
+            Self::Goodbye => put_sized(133, &[], out),
             // This version sends nothing of this kind.
             Self::Later => {}
         }
@@ -301,6 +321,8 @@ impl Ask {
                         sequence: content.try_get_u64_le()?,
                         how: GiveBack::Postponed(content.try_get_u32_le()?),
                     },
+                    (132, mut content) if content.len() == 8 => Self::Age(content.try_get_u64_le()?),
+                    (133, []) => Self::Goodbye,
                     _ => Self::Later,
                 },
                 _ => return Ok(None),
@@ -334,6 +356,11 @@ impl Tell {
             Self::Confirmed { serial } => put_sized(129, &[&serial.to_le_bytes()], out),
             Self::Idle => put_sized(130, &[], out),
             Self::Priority(priority) => put_sized(131, &[&priority.to_le_bytes()], out),
+            Self::Unanswered { sequence, attempts } => {
+                put_sized(132, &[&sequence.to_le_bytes(), &attempts.to_le_bytes()], out)
+            }
+            Self::WhatAge => put_sized(133, &[], out),
+            Self::FinishesMayWait(is_allowed) => put_sized(135, &[&[u8::from(is_allowed)]], out),
             // This version sends nothing of this kind.
             Self::Later => {}
         }
@@ -369,6 +396,12 @@ impl Tell {
                     }
                     (130, []) => Self::Idle,
                     (131, mut content) if content.len() == 8 => Self::Priority(content.try_get_i64_le()?),
+                    (132, mut content) if content.len() == 10 => Self::Unanswered {
+                        sequence: content.try_get_u64_le()?,
+                        attempts: content.try_get_u16_le()?,
+                    },
+                    (133, []) => Self::WhatAge,
+                    (135, [allowed]) => Self::FinishesMayWait(*allowed == 1),
                     _ => Self::Later,
                 },
                 _ => return Ok(None),

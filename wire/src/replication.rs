@@ -37,8 +37,6 @@
 const VERSION: u8 = 1;
 /// Length of a frame before its content.
 pub const HEAD: usize = 5;
-/// The whole frame `stopping`. [`Frame`] cannot grow, so it is read as [`Frame::Later`], and known by its first byte.
-pub const STOPPING: [u8; HEAD] = [16, 0, 0, 0, 0];
 /// Maximum length of any frame but records.
 const SHORT_MAX: u32 = 64 * 1024;
 /// Most owners in one open.
@@ -78,6 +76,8 @@ pub enum Frame {
     Leaving,
     /// The sender has read the backlog back since, and found no damage.
     Intact,
+    /// The replica has been told to stop. The server repeats it once it no longer counts on the replica.
+    Stopping,
     /// Journal records follow, `len` bytes long.
     Records {
         /// The stamp that each record carries.
@@ -130,6 +130,7 @@ impl Frame {
             Self::Holders(nodes) => (13, words(nodes), 0),
             Self::Leaving => (14, Vec::new(), 0),
             Self::Intact => (15, Vec::new(), 0),
+            Self::Stopping => (16, Vec::new(), 0),
             Self::Later => return,
         };
         out.push(kind);
@@ -178,6 +179,7 @@ impl Frame {
             13 => Self::Holders(numbers(content)),
             14 => Self::Leaving,
             15 => Self::Intact,
+            16 => Self::Stopping,
             _ => Self::Later,
         };
         Ok(Some((frame, HEAD + len as usize)))
@@ -214,7 +216,7 @@ mod tests {
 
     #[test]
     fn golden_frames() {
-        let golden: [(Frame, &[u8]); 16] = [
+        let golden: [(Frame, &[u8]); 17] = [
             (
                 Frame::Open { generation: 2, owners: vec![1, 3] },
                 b"\x01\x1a\0\0\0\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x01",
@@ -235,6 +237,7 @@ mod tests {
             (Frame::Holders(vec![4]), b"\x0d\x08\0\0\0\x04\0\0\0\0\0\0\0"),
             (Frame::Leaving, b"\x0e\0\0\0\0"),
             (Frame::Intact, b"\x0f\0\0\0\0"),
+            (Frame::Stopping, b"\x10\0\0\0\0"),
             (Frame::Room(9), b"\x06\x08\0\0\0\x09\0\0\0\0\0\0\0"),
             (Frame::Audit, b"\x07\0\0\0\0"),
             (Frame::Mark(9), b"\x03\x08\0\0\0\x09\0\0\0\0\0\0\0"),

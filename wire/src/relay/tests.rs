@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const ASKS: [Ask; 8] = [
+const ASKS: [Ask; 10] = [
     Ask::Credit { serial: 7, limit: 0x0102_0304_0506_0708, timeout: 60_000 },
     Ask::Finish { first: 9, count: 3 },
     Ask::Requeue { sequence: 10, delay: 1_500 },
@@ -13,14 +13,20 @@ const ASKS: [Ask; 8] = [
     Ask::GiveBack { sequence: 13, how: GiveBack::Unseen },
     Ask::Detach { sequence: 14, left: 60_000 },
     Ask::Confirm { serial: 15 },
+    Ask::Age(258),
+    Ask::Goodbye,
 ];
-const TELLS: [Tell; 6] = [
+const TELLS: [Tell; 10] = [
     Tell::Opened { tag: 0xabcd },
     Tell::Absent,
     Tell::Messages { count: 2, len: 70 },
     Tell::State { serial: 7, limit: 100, waiting: 5, served: true },
     Tell::Closing,
     Tell::Confirmed { serial: 15 },
+    Tell::Unanswered { sequence: 16, attempts: 2 },
+    Tell::WhatAge,
+    Tell::FinishesMayWait(true),
+    Tell::FinishesMayWait(false),
 ];
 
 fn open() -> Open {
@@ -42,7 +48,8 @@ fn golden_bytes() {
         \x05\x0c\0\0\0\0\0\0\0\x02\
         \x05\x0d\0\0\0\0\0\0\0\0\
         \x80\x0c\0\x0e\0\0\0\0\0\0\0\x60\xea\0\0\
-        \x81\x04\0\x0f\0\0\0";
+        \x81\x04\0\x0f\0\0\0\
+        \x84\x08\0\x02\x01\0\0\0\0\0\0\x85\0\0";
     assert_eq!(asks, golden);
     let tells: Vec<u8> = TELLS.iter().fold(Vec::new(), |mut out, tell| {
         tell.put(&mut out);
@@ -50,7 +57,8 @@ fn golden_bytes() {
     });
     let golden = b"\x01\xcd\xab\x02\x03\x02\0\0\0\x46\0\0\0\
         \x04\x07\0\0\0\x64\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x01\
-        \x80\0\0\x81\x04\0\x0f\0\0\0";
+        \x80\0\0\x81\x04\0\x0f\0\0\0\
+        \x84\x0a\0\x10\0\0\0\0\0\0\0\x02\0\x85\0\0\x87\x01\0\x01\x87\x01\0\0";
     assert_eq!(tells, golden);
     assert_eq!(open().to_bytes(), b"\x03\0\0\0\0\0\0\0\x06orders\x0email#ephemeral\x01a\0\x02z1");
 }

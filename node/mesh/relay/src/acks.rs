@@ -2,27 +2,13 @@
 //!
 //! A packet for each FIN wakes the owner once more for every message. So a FIN that closely follows another waits, and leaves with
 //! a later one or with any other request. Credit never waits. Under some policies a FIN frees the next message, and only the owner
-//! knows all of its policies, so it has to allow this:
-//!
-//! ```text
-//! 135 1 u16 | allowed u8        a tell
-//! ```
+//! knows all of its policies, so it has to [allow this](bruit_wire::relay::Tell::FinishesMayWait).
 
 use bruit_wire::NodeMs;
 
-const HEAD: [u8; 3] = [135, 1, 0];
 /// Longest time between two packets of FINs while they keep coming, in ms. A crash repeats the messages of those that
 /// wait, and at a few hundred a second a longer wait saves nothing measurable.
 const SPACING_MAX: u64 = 4;
-
-pub(super) fn tell(is_allowed: bool) -> impl Iterator<Item = u8> {
-    HEAD.into_iter().chain([u8::from(is_allowed)])
-}
-
-/// Read a whole tell. `None` if it is of another kind.
-pub(super) fn parse(tell: &[u8]) -> Option<bool> {
-    Some(tell.strip_prefix(&HEAD)? == [1])
-}
 
 #[derive(Debug, Default)]
 pub(super) struct AckPacing {

@@ -370,7 +370,7 @@ impl Feed {
                 state.balance();
                 return Ok(());
             }
-            Tell::Later => return Ok(()),
+            Tell::WhatAge | Tell::Later => return Ok(()),
             _ => return Err(InvalidRelay),
         };
         link.inbound.grant.confirm(serial, limit)?;

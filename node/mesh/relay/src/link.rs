@@ -15,11 +15,11 @@ use std::{
 
 use bruit_broker::millis;
 use bruit_cluster::{BulkStream, RecvHalf, SendHalf, patience::Patience};
-use bruit_delivery::Signal;
+use bruit_delivery::{Signal, queue::leases::Delivery};
 use bruit_gossip::NodeId;
 use bruit_wire::{
     peer::Purpose,
-    relay::{Open, Tell},
+    relay::{Ask, Open, Tell},
 };
 use bytes::{Buf, BytesMut};
 use tokio::{
@@ -28,10 +28,9 @@ use tokio::{
 };
 
 use super::{
-    Origin, Relays, acks,
+    Origin, Relays,
     feed::{FarEnd, Feed, NEVER},
-    resume::messages::{self, GOODBYE, Report, WHAT_AGE},
-    suspects,
+    resume::messages::{self, Report},
 };
 
 /// How long either end may take for its first message.
@@ -192,8 +191,8 @@ async fn open(relays: &Relays, feed: &Feed, origin: &Origin) -> io::Result<Optio
     let answer = async {
         loop {
             if let Some((tell, len)) = Tell::decode(&input).map_err(io::Error::other)? {
-                let is_question = input.split_to(len) == WHAT_AGE[..];
-                let Some(history) = history.filter(|_| is_question) else { return Ok(tell) };
+                input.advance(len);
+                let Some(history) = history.filter(|_| tell == Tell::WhatAge) else { return Ok(tell) };
                 let age = history.lock().age(Instant::now());
                 send.write(messages::age(age)).await?;
                 patience.renew();
@@ -224,12 +223,6 @@ async fn hear(
         feed.advance(relays.broker.clock().node_ms());
         while let Some((tell, head)) = Tell::decode(&input).map_err(io::Error::other)? {
             let Tell::Messages { count, len } = tell else {
-                if let Some(delivery) = suspects::parse(&input[..head]) {
-                    feed.note_suspect(link, delivery);
-                }
-                if let Some(is_allowed) = acks::parse(&input[..head]) {
-                    feed.space_acks(link, if is_allowed { millis(relays.finish_delay) } else { 0 });
-                }
                 // A link that is stopped may be of an earlier consumer.
                 if let Some(history) = feed.history.as_ref().filter(|_| !stop.is_asked())
                     && let Some(report) = Report::parse(&input[..head])
@@ -242,14 +235,21 @@ async fn hear(
                 }
                 input.advance(head);
                 match tell {
-                    Tell::Closing => stop.by_owner.store(true, Ordering::Relaxed),
-                    Tell::Idle => stop.is_idle.store(true, Ordering::Relaxed),
-                    _ => {
-                        feed.told(link, tell).map_err(io::Error::other)?;
-                        continue;
+                    Tell::Closing => {
+                        stop.by_owner.store(true, Ordering::Relaxed);
+                        stop.stop();
                     }
+                    Tell::Idle => {
+                        stop.is_idle.store(true, Ordering::Relaxed);
+                        stop.stop();
+                    }
+                    Tell::Unanswered { sequence, attempts } => {
+                        feed.note_suspect(link, Delivery { sequence, attempts })
+                    }
+                    Tell::FinishesMayWait(true) => feed.space_acks(link, millis(relays.finish_delay)),
+                    Tell::FinishesMayWait(false) => feed.space_acks(link, 0),
+                    _ => feed.told(link, tell).map_err(io::Error::other)?,
                 }
-                stop.stop();
                 continue;
             };
             if input.len() < head + len as usize {
@@ -280,7 +280,7 @@ async fn speak(
             // NSQ's consumers go with a node that stops, and get no further link from one that leaves the mesh.
             feed.begin_closing(clock.node_ms(), link, has_successor && !relays.broker.is_handing_over());
             if feed.history.is_some() && feed.is_idle() && !relays.broker.is_handing_over() {
-                send.write(GOODBYE.to_vec()).await?;
+                send.write(messages::bytes_of(Ask::Goodbye)).await?;
             }
         }
         let (asks, next) = feed.take_asks(clock.node_ms(), link);

@@ -27,13 +27,13 @@ use tokio::{
 };
 
 use super::{
-    Relays, acks,
+    Relays,
     guests::{Guest, Visit},
     inbound::GRACE,
     link::STEP,
     resume::{
         admission::{first_heard, first_wanted},
-        messages::{GOODBYE, Resuming, parse_end_of_open},
+        messages::{Resuming, parse_end_of_open},
         reports::Reports,
     },
     room::Kind,
@@ -263,9 +263,6 @@ impl<'a> Host<'a> {
         loop {
             recv.read_more(&mut input).await?;
             while let Some((ask, len)) = Ask::decode(&input).map_err(io::Error::other)? {
-                if ask == Ask::Later && input.starts_with(&GOODBYE) {
-                    self.account.lock().has_said_goodbye = true;
-                }
                 input.advance(len);
                 match ask {
                     Ask::Finish { first, count } => {
@@ -353,7 +350,8 @@ impl<'a> Host<'a> {
             Ask::Detach { sequence, left } => self.visit.channel.detach(client, &[(sequence, left)]),
             Ask::Confirm { serial } => self.account.lock().unwritten = Some(serial),
             Ask::Pass => self.visit.channel.pass(client),
-            Ask::Finish { .. } | Ask::Later => {}
+            Ask::Goodbye => self.account.lock().has_said_goodbye = true,
+            Ask::Finish { .. } | Ask::Age(_) | Ask::Later => {}
         }
     }
 
@@ -376,8 +374,10 @@ impl<'a> Host<'a> {
                     self.visit.report();
                 }
                 let mut tells = self.visit.take_report();
-                if count > 0 {
-                    tells.extend(self.news_of_acks().into_iter().flat_map(acks::tell));
+                if count > 0
+                    && let Some(is_allowed) = self.news_of_acks()
+                {
+                    Tell::FinishesMayWait(is_allowed).put(&mut tells);
                 }
                 self.priority()
                     .into_iter()

@@ -6,10 +6,7 @@ use bruit_broker::{Chunk, Scattered};
 use bruit_cluster::{RecvHalf, SendHalf};
 use bruit_control::End;
 use bruit_journal::admission::Refused;
-use bruit_wire::{
-    replication::{Frame, STOPPING},
-    trunk::DATA_MAX,
-};
+use bruit_wire::{replication::Frame, trunk::DATA_MAX};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::time::Instant;
 
@@ -27,8 +24,6 @@ pub(super) const RECEIVING: u64 = 0;
 pub(super) enum Received {
     Records(Chunk),
     Frame(Frame),
-    /// See [`STOPPING`].
-    Stopping,
 }
 
 /// The incoming half of a stream.
@@ -63,9 +58,8 @@ impl Frames {
         loop {
             if let Some((frame, head)) = Frame::decode(&self.input, RECORDS_MAX).map_err(io::Error::other)? {
                 let Frame::Records { stamp, len } = frame else {
-                    let is_stopping = self.input.first() == STOPPING.first();
                     self.input.advance(head);
-                    return Ok(Some(if is_stopping { Received::Stopping } else { Received::Frame(frame) }));
+                    return Ok(Some(Received::Frame(frame)));
                 };
                 if self.input.len() >= head + len as usize {
                     self.input.advance(head);

@@ -87,7 +87,7 @@ impl Replication {
                 Received::Frame(Frame::Mark(_)) => is_whole = true,
                 Received::Frame(Frame::Welcome { is_full }) => greeting.is_out_of_room = is_full,
                 Received::Records(chunk) => chunks.push(chunk),
-                Received::Frame(_) | Received::Stopping => {}
+                Received::Frame(_) => {}
             }
             self.progressed(task.id, Progress::Answered { is_full: greeting.is_out_of_room });
         }
@@ -231,7 +231,7 @@ impl Replication {
                 Received::Records(chunk) => chunk,
                 Received::Frame(Frame::Mark(_)) => return Ok(self.settled(tickets).await?),
                 Received::Frame(Frame::Refuse(why)) => return Err(Ended::Failed(why)),
-                Received::Frame(_) | Received::Stopping => continue,
+                Received::Frame(_) => continue,
             };
             check(&chunk, &[task.route.owner], &BTreeSet::new()).map_err(io::Error::other)?;
             self.broker.wait_for_room().await;

@@ -21,10 +21,7 @@ use bruit_delivery::Signal;
 use bruit_env::exit::{self, Exiting};
 use bruit_gossip::NodeId;
 use bruit_journal::admission::Refused;
-use bruit_wire::{
-    TopicKey,
-    replication::{Frame, STOPPING},
-};
+use bruit_wire::{TopicKey, replication::Frame};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -202,7 +199,7 @@ async fn send_requested(
         match replication.within(HANDSHAKE, frames.next()).await? {
             Received::Records(chunk) => wanted.read(&chunk),
             Received::Frame(Frame::Mark(_)) => break,
-            Received::Frame(_) | Received::Stopping => {}
+            Received::Frame(_) => {}
         }
     }
     if wanted.0.is_empty() {
@@ -269,7 +266,7 @@ impl Receiver {
     /// Tell the server once that this node stops, if it does.
     async fn tell_if_stopping(&self, send: &mut SendHalf) -> io::Result<()> {
         if self.replication.stopping.is_told() && !self.has_told_stop.swap(true, Ordering::Relaxed) {
-            send.write(STOPPING.to_vec()).await?;
+            put(send, &[Frame::Stopping]).await?;
         }
         Ok(())
     }
@@ -354,7 +351,7 @@ impl Receiver {
                 Received::Frame(Frame::Release(released)) if owners.contains(&NodeId::new(released)) => {
                     background.run(Arc::clone(self).release(released)).await??;
                 }
-                Received::Stopping => {
+                Received::Frame(Frame::Stopping) => {
                     replication.state.lock().control.relieved(self.id);
                     replication.stepped.notify_one();
                 }

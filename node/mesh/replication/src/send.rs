@@ -22,11 +22,7 @@ use bruit_cluster::{BulkStream, SendHalf, pacing::Work};
 use bruit_control::{Progress, Share};
 use bruit_gossip::{NodeId, Peer};
 use bruit_journal::record::Record;
-use bruit_wire::{
-    TopicKey,
-    peer::Purpose,
-    replication::{Frame, STOPPING},
-};
+use bruit_wire::{TopicKey, peer::Purpose, replication::Frame};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -84,7 +80,7 @@ struct Sender {
     stored: Notify,
     /// Woken by [`Frame::Leaving`].
     leaving: Notify,
-    /// Woken by [`Received::Stopping`].
+    /// Woken by [`Frame::Stopping`].
     stopping: Notify,
 }
 
@@ -187,7 +183,7 @@ impl Sender {
                     }
                 }
                 Received::Frame(Frame::Refuse(why)) => return Err(Ended::Failed(why)),
-                Received::Stopping => {
+                Received::Frame(Frame::Stopping) => {
                     self.replication.state.lock().control.note_stopping(self.task.route.peer);
                     self.replication.woken.notify_one();
                     self.stopping.notify_one();
@@ -232,7 +228,7 @@ impl Sender {
         // heir until that one knows.
         drop(replication.drain_turn().await);
         if !replication.mesh.has_left() && replication.state.lock().control.may_relieve() {
-            self.stream.lock().await.write(STOPPING.to_vec()).await?;
+            put(&mut *self.stream.lock().await, &[Frame::Stopping]).await?;
         }
         pending().await
     }

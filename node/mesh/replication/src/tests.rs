@@ -115,7 +115,7 @@ async fn greeting(frames: &mut Frames) -> Vec<TopicKey> {
         match frames.next().await.unwrap() {
             Received::Records(chunk) => topics.extend(Description::parse(&chunk).into_keys()),
             Received::Frame(Frame::Mark(_)) => return topics,
-            Received::Frame(_) | Received::Stopping => {}
+            Received::Frame(_) => {}
         }
     }
 }

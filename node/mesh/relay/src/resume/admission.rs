@@ -7,10 +7,9 @@ use std::{io, time::Duration};
 
 use bruit_broker::{Consumed, Topic};
 use bruit_cluster::{RecvHalf, SendHalf};
+use bruit_wire::relay::{Ask, Tell};
 use bytes::BytesMut;
 use tokio::time::Instant;
-
-use super::messages::{AGE_LEN, WHAT_AGE, parse_age};
 
 /// The question is repeated while messages depend on the answer, unless that has come as quickly as this.
 const QUICK: Duration = Duration::from_micros(500);
@@ -53,10 +52,18 @@ pub(crate) async fn first_heard(topic: &Topic, listening: Duration) -> u64 {
 }
 
 async fn ask_age(send: &mut SendHalf, recv: &mut RecvHalf) -> io::Result<Duration> {
-    send.write(WHAT_AGE.to_vec()).await?;
+    let mut question = Vec::new();
+    Tell::WhatAge.put(&mut question);
+    send.write(question).await?;
     let mut input = BytesMut::new();
-    while input.len() < AGE_LEN {
+    loop {
         recv.read_more(&mut input).await?;
+        match Ask::decode(&input) {
+            Ok(None) => {}
+            Ok(Some((Ask::Age(micros), len))) if len == input.len() => {
+                return Ok(Duration::from_micros(micros));
+            }
+            _ => return Err(io::ErrorKind::InvalidData.into()),
+        }
     }
-    parse_age(&input).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }

@@ -2,23 +2,17 @@
 //!
 //! ```text
 //! open      ... | ranges | microseconds                what the channel has consumed, and since when its node has it
-//! asks      132 8 u16 | microseconds u64               the age of the subscription
-//!           133 0 u16                                  the last consumer has gone
-//! tells     133 0 u16                                  asks for that age, before "opened"
-//!           134 length u16 | missed | ranges           a report, in postcard
+//! tell      134 length u16 | missed | ranges           a report, in postcard
 //! ```
 //!
-//! The types of [`bruit_wire::relay`] read these as `Later`.
+//! [`Tell`](bruit_wire::relay::Tell) reads a report as `Later`.
 
 use std::time::Duration;
 
 use bruit_broker::Consumed;
+use bruit_wire::relay::Ask;
 use serde::{Deserialize, Serialize};
 
-const AGE: [u8; 3] = [132, 8, 0];
-pub(crate) const AGE_LEN: usize = AGE.len() + 8;
-pub(crate) const GOODBYE: [u8; 3] = [133, 0, 0];
-pub(crate) const WHAT_AGE: [u8; 3] = [133, 0, 0];
 const REPORT: u8 = 134;
 
 /// So many fit an open. The messages of further ranges are delivered again.
@@ -91,11 +85,13 @@ pub(crate) fn parse_end_of_open(bytes: &[u8]) -> Option<Resuming> {
 }
 
 pub(crate) fn age(age: Duration) -> Vec<u8> {
-    [&AGE[..], &u64::try_from(age.as_micros()).unwrap_or(u64::MAX).to_le_bytes()].concat()
+    bytes_of(Ask::Age(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)))
 }
 
-pub(crate) fn parse_age(ask: &[u8]) -> Option<Duration> {
-    Some(Duration::from_micros(u64::from_le_bytes(ask.strip_prefix(&AGE)?.try_into().ok()?)))
+pub(crate) fn bytes_of(ask: Ask) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    ask.put(&mut bytes);
+    bytes
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -104,12 +100,12 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use bruit_wire::relay::{Ask, OPEN_MAX, Tell};
+    use bruit_wire::relay::{OPEN_MAX, Tell};
 
     use super::*;
 
     #[test]
-    fn the_bytes_never_change_and_the_plain_decoders_skip_them() {
+    fn the_bytes_never_change_and_the_plain_decoder_skips_a_report() {
         let report = Report { consumed: Consumed([(0, 5), (7, 8)].into_iter().collect()), missed: 3 };
         let mut tell = Vec::new();
         report.put(&mut tell);
@@ -119,8 +115,8 @@ mod tests {
 
         let ask = age(Duration::from_micros(258));
         assert_eq!(ask, [132, 8, 0, 2, 1, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(parse_age(&ask), Some(Duration::from_micros(258)));
-        assert_eq!(Ask::decode(&GOODBYE), Ok(Some((Ask::Later, 3))));
+        assert_eq!(Ask::decode(&ask), Ok(Some((Ask::Age(258), ask.len()))));
+        assert_eq!(bytes_of(Ask::Goodbye), [133, 0, 0]);
     }
 
     #[test]
