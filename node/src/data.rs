@@ -11,6 +11,7 @@ use bruit_journal::{
     numbering::forked_id,
     segment::{FileKind, kind_of},
 };
+use bruit_wire::WallMs;
 
 /// File that is locked while the directory is in use.
 const LOCK: &str = "lock";
@@ -154,7 +155,8 @@ pub(crate) async fn open(env: &Env, path: &Path, may_take_over: bool) -> Result<
         );
     }
     let before = before.filter(|_| has_journal);
-    let identity = before.map_or_else(|| random_identity(env), |before| before.restarted(env.wall_ms()));
+    let identity =
+        before.map_or_else(|| random_identity(env), |before| before.restarted(WallMs(env.wall_ms())));
     if takes_over {
         let noted = env.disk.replace_small(path, TO_TAKE_OVER, &identity.to_bytes()).await;
         noted.map_err(unusable(path.join(TO_TAKE_OVER)))?;

@@ -18,7 +18,7 @@ use bruit_cluster::{
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{NodeId, View};
 use bruit_policy::Throttle;
-use bruit_wire::{ChannelName, NodeMs, TopicName, peer::Purpose};
+use bruit_wire::{ChannelName, NodeMs, TopicName, WallMs, peer::Purpose};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -184,10 +184,9 @@ impl Coordinator {
 
     /// Whether an owner has just gone, and nobody can say yet which of its messages are in flight.
     fn awaits_owner(&self, (topic, channel): &Queue) -> bool {
-        let (view, now_ms) = (self.mesh.view(), self.env.wall_ms());
+        let (view, now_ms) = (self.mesh.view(), WallMs(self.env.wall_ms()));
         self.mesh.absent(&view, topic.as_str(), Some(channel.as_str())).iter().any(|owner| {
-            now_ms.abs_diff(owner.since_ms.0) < TAKEOVER
-                && view.failover_nodes(owner.peer.id).next().is_none()
+            now_ms.abs_diff(owner.since_ms) < TAKEOVER && view.failover_nodes(owner.peer.id).next().is_none()
         })
     }
 

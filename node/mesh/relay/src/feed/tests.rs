@@ -9,7 +9,7 @@ use bruit_delivery::{
     wait_queue::{WaitQueue, WaitState},
     window::NotYours,
 };
-use bruit_wire::{nsq, relay::Ask};
+use bruit_wire::{NodeMs, nsq, relay::Ask};
 use bytes::BytesMut;
 use proptest::prelude::*;
 

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use bruit_wire::NodeMs;
 use proptest::prelude::*;
 
 use super::*;
