@@ -150,7 +150,7 @@ impl Gatekeeper {
     /// A member counts until it says otherwise or is forgotten. Its silence says nothing.
     fn review(&mut self, mesh: &MeshHandle) {
         let before = std::mem::take(&mut self.state.guarded);
-        let unheard_of = if before.is_empty() { Vec::new() } else { mesh.unheard_of() };
+        let unheard_of = if before.is_empty() { Vec::new() } else { mesh.members().unheard_of() };
         let view = mesh.view();
         for member in view.members() {
             let id = member.peer.id;
@@ -170,7 +170,7 @@ impl Gatekeeper {
         }
 
         self.gate.close_for(self.state.guarded.values().next().cloned());
-        mesh.announce_admission(self.gate.admission());
+        mesh.status().announce_admission(self.gate.admission());
         match self.gate.why_closed() {
             Some(why) if before.is_empty() => tracing::warn!("this node {why}"),
             Some(_) => {}

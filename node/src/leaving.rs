@@ -64,7 +64,7 @@ impl Drop for Resume {
     fn drop(&mut self) {
         let Self(deliveries @ Deliveries { broker, env, mesh, exiting, .. }, then) = &*self;
         // The replicas are taking over, and would not hear of what it delivers in its last moment.
-        let is_stopping = exiting.is_told() || (*then == Then::Stops && mesh.has_left());
+        let is_stopping = exiting.is_told() || (*then == Then::Stops && mesh.members().has_left());
         if is_stopping {
             return;
         }
@@ -72,7 +72,7 @@ impl Drop for Resume {
             let departure = deliveries.departures.load(Relaxed);
             env.spawn.spawn(Box::pin(deliveries.clone().resume_unless_stopped(departure)));
         } else {
-            broker.set_handing_over(false);
+            broker.leases().set_handing_over(false);
         }
     }
 }
@@ -119,10 +119,10 @@ impl Deliveries {
 
     /// End all deliveries, tell the node's tasks to `exit`, and refuse whatever comes after.
     pub(crate) async fn stop(&self, exit: &Exit) {
-        self.broker.set_handing_over(true);
+        self.broker.leases().set_handing_over(true);
         self.pulls.stop();
         exit.tell();
-        self.broker.refuse();
+        self.broker.intake().refuse();
         self.close_links().await;
     }
 
@@ -136,7 +136,7 @@ impl Deliveries {
 
             self.departures.fetch_add(1, Relaxed);
             let resume = Resume(self.clone(), then);
-            self.broker.set_handing_over(true);
+            self.broker.leases().set_handing_over(true);
             self.pulls.detach();
             self.close_links().await;
 
@@ -148,19 +148,21 @@ impl Deliveries {
 
     /// Whether the node was drained and has left, so that replicas deliver its messages.
     fn is_replaced(&self) -> bool {
-        self.mesh.has_left() && self.broker.is_draining() && self.broker.has_holders()
+        self.mesh.members().has_left()
+            && self.broker.intake().is_draining()
+            && self.broker.repairs().has_holders()
     }
 
     /// Whoever has drained a node stops it next. Waiting workers would be quicker, and get leases that no replica knows.
     async fn resume_unless_stopped(self, departure: u64) {
         let until = Instant::now() + STOP_EXPECTED;
-        while self.mesh.has_left() && Instant::now() < until {
+        while self.mesh.members().has_left() && Instant::now() < until {
             if timeout(LOOK, self.exiting.told()).await.is_ok() {
                 return;
             }
         }
         if !self.exiting.is_told() && self.departures.load(Relaxed) == departure {
-            self.broker.set_handing_over(false);
+            self.broker.leases().set_handing_over(false);
         }
     }
 
@@ -179,8 +181,8 @@ impl Deliveries {
 /// A closed connection can end a message's last attempt. A replica that has not heard of its death would deliver it once more.
 pub(crate) async fn flush_closed(broker: &Broker) {
     broker.commits().outbox.close();
-    let _ = timeout(CLOSING, broker.drained()).await;
-    let _ = timeout(DEAD_LETTERING, broker.dead_letters_moved()).await;
+    let _ = timeout(CLOSING, broker.connections().drained()).await;
+    let _ = timeout(DEAD_LETTERING, broker.dead_letters().moved()).await;
     drain::flush_before_leaving(broker).await;
 }
 

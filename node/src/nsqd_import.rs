@@ -184,14 +184,14 @@ impl Importer<'_> {
 
     /// Publish the messages of a queue, and return their numbers.
     async fn append(&mut self, topic: &Arc<Topic>, mut backlog: Backlog) -> Result<RangeSet, DataError> {
-        let (first, body_max) = (topic.end(), self.config.limits.max_msg_size);
+        let (first, body_max) = (topic.messages().end(), self.config.limits.max_msg_size);
         let publish = |bodies: &[&[u8]]| (bodies.len(), topic.publish(bodies.iter().copied(), None));
         while let Some((count, ticket)) = backlog.read(self.env, body_max, publish).await? {
             let ticket = ticket.map_err(|why| self.refused(&why))?;
             self.broker.settled(ticket).await.map_err(|why| self.refused(&why))?;
             self.messages += count as u64;
         }
-        Ok(RangeSet::from_iter([(first, topic.end())]))
+        Ok(RangeSet::from_iter([(first, topic.messages().end())]))
     }
 
     fn refused(&self, why: &Refused) -> DataError {

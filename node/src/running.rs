@@ -114,21 +114,22 @@ fn run_boxed<'a>(
                 tracing::info!("gossip: listening on {} (UDP)", mesh.gossip);
             }
             // Most clones find out while they start. Nobody has to hear of the id that they give up.
-            if let Some(ready) = ready.take_if(|_| node.queues.node().mesh.displaced_by().is_none()) {
+            if let Some(ready) = ready.take_if(|_| node.queues.node().mesh.members().displaced_by().is_none())
+            {
                 ready(&says);
             }
             if let Some(winner) = displaced_by.take() {
-                node.queues.node().mesh.note_displacement(winner);
+                node.queues.node().mesh.members().note_displacement(winner);
             }
 
             let watching = watch_address(node.queues.node(), address, &node.exiting);
-            let mut better = None;
+            let (members, mut better) = (node.queues.node().mesh.members(), None);
             let cause = tokio::select! {
                 biased;
                 _ = &mut node.tasks.committed => Cause::Died,
                 () = &mut shutdown => Cause::Told,
                 Ok(()) = &mut node.retired => Cause::Told,
-                winner = node.queues.node().mesh.displaced() => {
+                winner = members.displaced() => {
                     displaced_by = Some(winner);
                     Cause::StartsAgain
                 }
@@ -163,9 +164,9 @@ fn run_boxed<'a>(
 /// Have the host's addresses watched. The result tells of one that the node should announce instead.
 fn watch_address(node: &NodeParts, address: Choice, exiting: &Exiting) -> oneshot::Receiver<Choice> {
     let (tell, better) = oneshot::channel();
-    let watching = node.mesh.clone().better_address(address);
+    let mesh = node.mesh.clone();
     node.env.spawn_until(exiting, async move {
-        let _ = tell.send(watching.await);
+        let _ = tell.send(mesh.members().better_address(address).await);
     });
     better
 }
@@ -268,7 +269,7 @@ pub(crate) async fn start(
     config.broadcast_addresses = broadcast_addresses;
     let ports = Ports { tcp: tcp_address.port(), http: http_address.map_or(0, |address| address.port()) };
     // Before replication announces the status that has it.
-    mesh.announce_admission(gatekeeper.gate.admission());
+    mesh.status().announce_admission(gatekeeper.gate.admission());
     // Before anybody can consume.
     follow_policies(&config, &env, &broker, &mesh, &exiting).await;
     let replication = Replication::start(&config, options, &env, &broker, &mesh, mesh_exiting);
@@ -394,7 +395,7 @@ async fn serve_http(
     state.watch.follow_gate(Arc::clone(&gatekeeper.gate), gatekeeper.unprepared.clone());
     let peers = http::answer_peers(&state, sqs.clone());
 
-    state.mesh.hear_policies(exiting).await;
+    state.mesh.policies().hear_policies(exiting).await;
     gatekeeper.follow(state.mesh.clone(), exiting);
     (peers, listeners.serve(&state, sqs.as_ref(), exiting))
 }
@@ -431,7 +432,7 @@ impl Running {
         }
         deliveries.stop(&exit).await;
         let broker = deliveries.broker;
-        broker.close_clients();
+        broker.connections().close_all();
         let copied = async {
             flush_closed(&broker).await;
             if let Some(stop) = stop {
@@ -454,7 +455,7 @@ impl Running {
         drop(port_exit);
         // Closed connections put back their messages in flight, so the last checkpoint contains them. The commit
         // loop still runs, so publishers get their answers first.
-        let _ = timeout(CLOSING, broker.drained()).await;
+        let _ = timeout(CLOSING, broker.connections().drained()).await;
         // Requests in progress get their answer, unless they take too long.
         let grace = Instant::now() + GRACE_PERIOD;
         for served in served {
@@ -472,7 +473,7 @@ impl Running {
         // An error means that the commit loop is gone: nothing more is written.
         let ended = tasks.committed.await;
         // On a slow disk, publishers whose messages are in the last batch are answered only now.
-        let _ = timeout(CLOSING, broker.drained()).await;
+        let _ = timeout(CLOSING, broker.connections().drained()).await;
         for helper in tasks.helpers {
             // A helper that panicked has ended as well.
             let _ = helper.await;
@@ -491,7 +492,7 @@ async fn follow_policies(
 ) {
     let followed = policies::apply(mesh, broker, &config.policies);
     policies::warn_of_patterns(config, broker);
-    broker.recover_dedupe().await;
+    broker.dedupe().recover().await;
     broker.count_quotas().await;
     let (mesh, broker, own) = (mesh.clone(), Arc::clone(broker), config.policies.clone());
     env.spawn_until(exiting, policies::follow(mesh, broker, own, followed));

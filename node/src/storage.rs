@@ -96,7 +96,7 @@ impl Storage {
     async fn is_unused(&self, node: NodeId) -> bool {
         let is_used = |topic: Arc<Topic>| topic.name().as_str() != EVENTS && topic.stats().message_count > 0;
         if self.recovery.damaged > 0
-            || !self.broker.replica_owners().is_empty()
+            || !self.broker.replicas().owners().is_empty()
             || self.broker.topics().any(is_used)
         {
             return false;
@@ -105,7 +105,7 @@ impl Storage {
         // With `--events=false`, clients can publish to that topic too.
         let Some(events) = self.broker.topic(EVENTS) else { return true };
         let mut next = 0;
-        while let Ok(page) = events.browse(next, PAGE.0, PAGE.1).await
+        while let Ok(page) = events.messages().browse(next, PAGE.0, PAGE.1).await
             && page.messages.iter().all(|(_, frame)| is_event_of(node, frame))
         {
             let Some((last, _)) = page.messages.last() else { return true };

@@ -63,7 +63,7 @@ impl Guard {
         let all = config.auth.http == HttpGuard::All;
         let (auth, gate) = (Arc::clone(auth?), Arc::clone(gate));
         let mesh = mesh.clone();
-        let cookies = Cookies::new(config, env, Box::new(move || mesh.secrets()));
+        let cookies = Cookies::new(config, env, Box::new(move || mesh.keys().secrets()));
         Some(Arc::new(Self { auth, gate, all, cookies, known: Mutex::default() }))
     }
 

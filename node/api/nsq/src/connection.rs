@@ -325,7 +325,7 @@ impl Connection {
         let now = self.input.len();
         let before = std::mem::replace(&mut self.input_counted, now);
         self.deadlines.begun(Instant::now(), now > 0 && !self.blocked);
-        if before != now && self.broker.track_unfinished_input(before, now) {
+        if before != now && self.broker.connections().track_unfinished_input(before, now) {
             let text = "too many unfinished commands on this node, try again later".into();
             self.fail(&ClientError { code: "E_INVALID", text, fatal: true });
         }
@@ -336,7 +336,7 @@ impl Connection {
         let now = self.output();
         let before = std::mem::replace(&mut self.output_counted, now);
         if before != now {
-            self.broker.track_output(before, now);
+            self.broker.connections().track_output(before, now);
         }
     }
 
@@ -410,7 +410,7 @@ impl Connection {
         if !self.first_delivery.poll_due(cx) {
             return false;
         }
-        let room = if self.broker.is_output_tight() { OUTPUT_TIGHT } else { OUTPUT_MAX };
+        let room = if self.broker.connections().is_output_tight() { OUTPUT_TIGHT } else { OUTPUT_MAX };
         let rate = self.session.sample_rate;
         let sampler = &mut self.sampler;
         // Off by one as in nsqd: rate r passes r + 1 of a hundred (protocol.md, "Delivery").
@@ -501,11 +501,11 @@ impl Connection {
         self.input = BytesMut::new();
         self.count_input();
         let counted = std::mem::take(&mut self.output_counted);
-        self.broker.track_output(counted, 0);
+        self.broker.connections().track_output(counted, 0);
         if let Some(subscription) = self.subscription.take() {
             subscription.leave();
         }
-        self.broker.disconnect(&self.client);
+        self.broker.connections().disconnect(&self.client);
     }
 
     /// Close the sending side, and read for a moment what the client still sends.

@@ -44,7 +44,8 @@ pub async fn serve(
     let refusals = LogThrottle::default();
     let start = |conn: Conn, ends: Ends, place: Arc<Place>, turn: Option<OwnedSemaphorePermit>| {
         let peer = ends.peer;
-        let client = parts.broker.connect(peer.to_string(), peer.ip().to_string(), env.wall.now());
+        let client =
+            parts.broker.connections().connect(peer.to_string(), peer.ip().to_string(), env.wall.now());
         let mut seed = [0; 8];
         env.entropy.fill(&mut seed);
         let (mesh, parts, facts) = (parts.mesh.clone(), parts.clone(), Arc::clone(&facts));
@@ -58,7 +59,7 @@ pub async fn serve(
             };
             // Without a place, nothing would limit such handshakes. A node that is refused uses QUIC.
             if let Some(conn) = trunk.filter(|_| place.is_held())
-                && let Err(error) = mesh.accept_trunk(conn).await
+                && let Err(error) = mesh.transport().accept_trunk(conn).await
             {
                 tracing::debug!("refused a trunk from {peer}: {error}");
             }

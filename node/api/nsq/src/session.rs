@@ -38,7 +38,7 @@ pub struct ServerFacts {
 impl ServerFacts {
     /// Whether `id` is this node or another of its mesh. Behind a load balancer, a client may have asked any of them.
     fn is_member(&self, id: &str) -> bool {
-        self.mesh.as_ref().zip(id.parse().ok()).is_some_and(|(mesh, id)| mesh.knows_node(id))
+        self.mesh.as_ref().zip(id.parse().ok()).is_some_and(|(mesh, id)| mesh.members().knows_node(id))
     }
 }
 

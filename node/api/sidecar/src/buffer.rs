@@ -257,7 +257,7 @@ impl Buffer {
 
     /// Count a connection's incomplete commands. Return whether all together hold too many bytes.
     pub(crate) fn track_unfinished_input(&self, before: usize, now: usize) -> bool {
-        self.broker.track_unfinished_input(before, now)
+        self.broker.connections().track_unfinished_input(before, now)
     }
 
     fn dir(&self) -> &Path {

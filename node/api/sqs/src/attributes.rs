@@ -75,7 +75,7 @@ fn times_ms(api: &Api, name: &QueueName) -> [u64; 2] {
         .filter(|it| it.pattern == pattern && it.key != bruit_policy::SQS_HOME);
     let set_ms = Vec::from_iter(own.map(|policy| policy.set_ms));
     // A crash right after CreateQueue leaves the channel without a time, but its policies were saved before.
-    let made_ms = mesh.made_ms(&name.in_mesh());
+    let made_ms = mesh.names().made_ms(&name.in_mesh());
     let made_ms =
         made_ms.filter(|ms| *ms > MeshMs::ZERO).or(set_ms.iter().copied().min()).unwrap_or(MeshMs::ZERO);
     [made_ms.0, set_ms.into_iter().fold(made_ms, MeshMs::max).0]

@@ -35,7 +35,7 @@ pub(crate) fn others(api: &Api) -> Vec<Peer> {
 
 /// Those of them that have not missed their last deadline.
 pub(crate) fn responsive(api: &Api) -> Vec<Peer> {
-    others(api).into_iter().filter(|peer| !api.node().mesh.is_silent(peer.id)).collect()
+    others(api).into_iter().filter(|peer| !api.node().mesh.questions().is_silent(peer.id)).collect()
 }
 
 pub(crate) async fn ask_all<Q: Question>(
@@ -47,7 +47,7 @@ pub(crate) async fn ask_all<Q: Question>(
         return BTreeMap::new();
     }
     let body = postcard::to_vec(question).expect("a question has no part that postcard cannot write");
-    let answers = api.node().mesh.post(peers, (Q::PATH, &body), Q::TIMEOUT).await;
+    let answers = api.node().mesh.questions().post(peers, (Q::PATH, &body), Q::TIMEOUT).await;
     let reply = |answer: std::result::Result<(u16, bytes::Bytes), String>| match answer {
         Ok((200, body)) => postcard::from_bytes(&body)
             .map_or_else(|_| Reply::Silent("has sent an unreadable response".to_owned()), Reply::Answered),

@@ -65,7 +65,7 @@ pub(crate) async fn create(mut call: Call) -> Answer {
             if !has_reached_all(&call, &missing) {
                 let own = own_policies(&call, &name);
                 let names = Vec::from_iter(own.iter().map(|it| (it.pattern.as_str(), it.key.as_str())));
-                call.api.node().mesh.renew_policies(&names).await;
+                call.api.node().mesh.policies().renew_policies(&names).await;
             }
         }
         return call.reply_naming(missing, &json!({ "QueueUrl": call.url_of(&name) }));
@@ -100,7 +100,7 @@ pub(crate) async fn complete_fifo(call: &Call, name: &QueueName) -> Result<()> {
     let followed = call.api.node().broker.policies();
     // A node that has not met its mesh may only lack the news.
     if followed.asks_for_home(name.topic())
-        || !call.api.node().mesh.has_settled()
+        || !call.api.node().mesh.members().has_settled()
         || !call.may(Right::Manage(name))
     {
         return Ok(());
@@ -205,7 +205,7 @@ fn own_policies(call: &Call, name: &QueueName) -> Vec<Policy> {
 /// Whether every member has followed a change. One that is away is `missing` only if it had the topic.
 fn has_reached_all(call: &Call, missing: &[Missing]) -> bool {
     let mesh = &call.api.node().mesh;
-    missing.is_empty() && mesh.has_settled() && mesh.view().members().iter().all(Member::is_live)
+    missing.is_empty() && mesh.members().has_settled() && mesh.view().members().iter().all(Member::is_live)
 }
 
 #[derive(Serialize)]

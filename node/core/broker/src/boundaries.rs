@@ -18,9 +18,9 @@ use crate::{
 impl Broker {
     /// The positions of this node's own topic and of its copies, served or not, for one channel or for all.
     pub fn positions(&self, name: &TopicName, channel: Option<&ChannelName>) -> BTreeMap<TopicKey, Position> {
-        let copies = self.replica_owners().into_iter().filter_map(|owner| TopicKey::replica(owner, name));
+        let copies = self.replicas().owners().into_iter().filter_map(|owner| TopicKey::replica(owner, name));
         let position = |key: TopicKey| match self.topic_here(key.as_str()) {
-            Some(topic) => Some((key, topic.position(channel))),
+            Some(topic) => Some((key, topic.positions().position(channel))),
             None => self.position_of_copy(&key, channel).map(|position| (key, position)),
         };
         copies.chain([name.clone().into()]).filter_map(position).collect()
@@ -31,9 +31,9 @@ impl Broker {
         let wanted = Vec::from_iter(channel.into_iter().chain(&dead_channel).map(ChannelName::as_str));
         let state = match channel {
             Some(_) => self.replicas.lock().state_for(key, &wanted)?,
-            None => self.replica_state(key)?,
+            None => self.replicas().state(key)?,
         };
-        let used = used_numbers(&self.replica_present(key)?);
+        let used = used_numbers(&self.replicas().present(key)?);
         let mut position = Position { mark: mark_of(&state), end: state.next, used, ..Position::default() };
         for one in &state.channels {
             let Ok(name) = ChannelName::new(&one.name) else { continue };

@@ -14,8 +14,8 @@
 //!   own name is ephemeral. Gossip adds no ephemeral channel later. Only consumers do, whether connected here or
 //!   to another node. The link from another node creates a channel with an ordinary name only if the mesh knows
 //!   the channel. Otherwise a channel that was just deleted would come back.
-//! - **What they take:** nothing from a lasting channel. A topic's backlog [goes on waiting](Topic::waiting) for the first.
-//! - **Where they begin:** where their consumer has got to, which may be [in the past](Topic::resume_channel).
+//! - **What they take:** nothing from a lasting channel. A topic's backlog [goes on waiting](crate::Unclaimed::numbers) for the first.
+//! - **Where they begin:** where their consumer has got to, which may be [in the past](crate::Broadcasts::resume_channel).
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -76,7 +76,7 @@ impl Broker {
             self.delete_channel(topic, channel.name().as_str(), channel.number());
             // After a restart, the next one would take what this one has had for a backlog. A link says where it was.
             if !channel.is_only_relayed() && topic.awaits_first_channel() && !self.may_get_channel(topic) {
-                topic.record_progress();
+                topic.unclaimed().record_progress();
             }
         }
     }
@@ -84,7 +84,7 @@ impl Broker {
     /// Whether the mesh has a channel that is owed a topic's backlog, or replicas may yet tell of one.
     pub(crate) fn may_get_channel(&self, topic: &Topic) -> bool {
         let known = self.beginnings.get().map(|mesh| mesh.channels(topic.name())).unwrap_or_default();
-        self.holds_back() || known.iter().any(|channel| !is_dead_letter_channel(channel))
+        self.leases().holds_back() || known.iter().any(|channel| !is_dead_letter_channel(channel))
     }
 
     /// Delete a channel with all its messages, close its consumers' connections, and delete an ephemeral topic
@@ -96,7 +96,7 @@ impl Broker {
                 left.delete_channel(name, channel.number());
             }
         }
-        if topic.name().is_ephemeral() && topic.channels().is_empty() && !topic.awaits_link() {
+        if topic.name().is_ephemeral() && topic.channels().is_empty() && !topic.broadcasts().awaits_link() {
             self.delete_topic(topic.name().as_str(), topic.number());
         }
         Some(ticket)

@@ -8,7 +8,20 @@ use tokio::time::timeout;
 
 use crate::{log::commits::STALLED, registry::Broker};
 
+/// Answers to deliveries that come without their consumer.
+#[derive(Debug, Clone, Copy)]
+pub struct Leases<'a> {
+    pub(crate) broker: &'a Broker,
+}
+
 impl Broker {
+    /// Answers to deliveries that come without their consumer.
+    pub const fn leases(&self) -> Leases<'_> {
+        Leases { broker: self }
+    }
+}
+
+impl Leases<'_> {
     /// Act on a worker's answers for deliveries that no client has, and return what became of each. If `takes_late`, an answer
     /// also counts after its lease has ended, as long as nobody else has the message.
     pub fn answer(
@@ -18,7 +31,7 @@ impl Broker {
         outcome: Outcome,
         takes_late: bool,
     ) -> Vec<Found> {
-        let served = self.topic_here(topic.as_str());
+        let served = self.broker.topic_here(topic.as_str());
         let mut found = match served.as_ref().and_then(|topic| topic.channel(channel.as_str())) {
             Some(channel) => channel.answer(deliveries, outcome, takes_late),
             // It may be about to fetch what it has lost.
@@ -27,7 +40,7 @@ impl Broker {
         };
 
         // A served topic passes over the messages that never came here. Only the copies tell those from finished ones.
-        let replicas = self.replicas.lock();
+        let replicas = self.broker.replicas.lock();
         if topic.is_replica() && replicas.has_channel(topic, channel.as_str()) {
             let finished = replicas.finished(topic, channel.as_str());
             drop(replicas);
@@ -56,28 +69,30 @@ impl Broker {
         if topic.is_ephemeral() || channel.is_ephemeral() {
             return;
         }
-        let order = self.policies().order(topic.as_str(), channel.as_str());
-        if let Some(ticket) = self.commits().hurry_finished(order.is_some_and(|it| it.is_by_sqs_group())) {
-            drop(timeout(STALLED, self.settled(ticket)).await);
+        let order = self.broker.policies().order(topic.as_str(), channel.as_str());
+        if let Some(ticket) =
+            self.broker.commits().hurry_finished(order.is_some_and(|it| it.is_by_sqs_group()))
+        {
+            drop(timeout(STALLED, self.broker.settled(ticket)).await);
         }
     }
 
     /// Stop all deliveries and have links detach theirs, because the node is about to stop or to leave the mesh. With `false`,
     /// go on.
     pub fn set_handing_over(&self, hands_over: bool) {
-        if self.shared().is_handing_over.swap(hands_over, Relaxed) != hands_over {
-            let topics = self.topics().chain(self.failover_topics());
+        if self.broker.shared().is_handing_over.swap(hands_over, Relaxed) != hands_over {
+            let topics = self.broker.topics().chain(self.broker.failovers().topics());
             topics.flat_map(|topic| topic.channels()).for_each(|channel| channel.wake_every_consumer());
         }
     }
 
     /// Whether the node [hands over](Self::set_handing_over).
     pub fn is_handing_over(&self) -> bool {
-        self.shared().is_handing_over.load(Relaxed)
+        self.broker.shared().is_handing_over.load(Relaxed)
     }
 
-    /// Whether deliveries are [held back](Self::hold_back).
+    /// Whether deliveries are [held back](crate::Failovers::hold_back).
     pub fn holds_back(&self) -> bool {
-        self.shared().holds_back.load(Relaxed)
+        self.broker.shared().holds_back.load(Relaxed)
     }
 }

@@ -17,12 +17,14 @@ mod channel;
 mod channel_list;
 mod clock;
 mod config;
+mod connections;
 mod damage_reports;
 mod ephemeral;
 mod evictions;
 mod floors;
 mod full;
 mod gaps;
+mod intake;
 mod leases;
 mod log;
 mod opening;
@@ -57,8 +59,11 @@ pub use self::{
     },
     clock::{Clock, millis},
     config::{LatencyConfig, Limits, ReplicationConfig, WhenAlone},
+    connections::Connections,
     evictions::Evicted,
     gaps::Gaps,
+    intake::Intake,
+    leases::Leases,
     log::{
         chunk::{Chunk, Scattered},
         commits::{Commits, ReplicaRecords, Settled, Ticket},
@@ -72,25 +77,34 @@ pub use self::{
     removals::Missed,
     replication::{
         catchup::CatchUp,
-        description::{ChannelDescription, Description},
+        description::{ChannelDescription, Description, Outgoing},
+        failover::Failovers,
         inventory::Inventory,
+        replicas::ReplicaStore,
+        restore::Repairs,
     },
     tasks::{
         bounds::{Loss, Sifted},
+        dead_lettering::DeadLettering,
         dedupe_recovery::KeyAges,
-        key_expiry::KeyUsage,
+        key_expiry::{DedupeKeys, KeyUsage},
     },
     topic::{
         Topic, TopicStats,
-        boundaries::Position,
-        browse::Browsed,
+        boundaries::{Boundaries, Position},
+        browse::{Browsed, Messages},
         find::Sweep,
-        history::{Picked, Seen, Selector},
+        history::{History, Picked, Seen, Selector},
+        replication::Replicated,
+        resume::Broadcasts,
         stager::{Admit, Numbered, Stager, Staging},
         terms::{KeyScan, Search},
+        times::Positions,
         unread::Stretch,
         usage::{Usage, Why},
+        waiting::Unclaimed,
     },
     turns::Turns,
     undo::Moment,
+    unheard::LateNews,
 };

@@ -1,19 +1,17 @@
-//! The broker as the rest of the node sees it: all topics by name, and all connections.
+//! The broker as the rest of the node sees it: all topics by name.
 
 use std::{
     collections::BTreeMap,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::{Duration, SystemTime},
 };
 
-use bruit_delivery::client::{Client, ClientStats};
 use bruit_env::Rising;
 use bruit_journal::{Replicas, admission::Refused};
 use bruit_policy::{EVENTS, Policies};
-use bruit_wire::{ChannelName, TopicKey, TopicName};
+use bruit_wire::{TopicKey, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -22,6 +20,7 @@ use crate::{
     changes::Changes,
     channel::Channel,
     clock::Clock,
+    connections::Connections,
     evictions::Evictions,
     floors::{Floors, Reach},
     log::commits::{Commits, Ticket},
@@ -31,10 +30,12 @@ use crate::{
     topic::{Topic, directory::Directory},
 };
 
-/// Bytes of an unfinished command that a connection may always hold, whatever the others do.
-const UNFINISHED_FREE: usize = 64 * 1024;
-
 /// The topics and connections of a node.
+///
+/// Its own methods find, create and delete topics, and wait for commits. The other subjects are parts:
+/// [`connections`](Self::connections), [`intake`](Self::intake), [`leases`](Self::leases), [`dead_letters`](Self::dead_letters) and
+/// [`dedupe`](Self::dedupe) for clients; [`outgoing`](Self::outgoing), [`replicas`](Self::replicas), [`failovers`](Self::failovers),
+/// [`repairs`](Self::repairs) and [`late_news`](Self::late_news) for the mesh.
 #[derive(derive_more::Debug)]
 #[debug("Broker {{ topics: {}, .. }}", topics.len())]
 pub struct Broker {
@@ -51,12 +52,7 @@ pub struct Broker {
     pub(super) beginnings: OnceLock<Box<dyn Beginnings>>,
     /// Serialises the creation and deletion of topics. Holds the first sequence numbers for new ones.
     floors: Mutex<Floors>,
-    clients: Mutex<BTreeMap<u64, Arc<Client>>>,
-    pub(super) next_client: AtomicU64,
-    /// Bytes of partly received commands, over all connections.
-    unfinished: AtomicUsize,
-    /// Output bytes that wait for clients, over all connections.
-    waiting_output: AtomicUsize,
+    connections: Connections,
     pub(super) commit_count: AtomicU64,
     pub(super) sync_count: AtomicU64,
     pub(super) live_bytes: AtomicU64,
@@ -74,7 +70,7 @@ pub struct Broker {
     pub(super) wanted_below: AtomicU64,
     /// For served topics: the number behind the history that has expired or given way here.
     pub(super) history_given_up: Mutex<BTreeMap<TopicKey, u64>>,
-    last_error: Mutex<Option<Arc<str>>>,
+    pub(super) last_error: Mutex<Option<Arc<str>>>,
     checkpoints: Mutex<Checkpoints>,
     checkpointed: Notify,
     /// The segment that is being written.
@@ -117,6 +113,7 @@ impl Broker {
     ) -> Self {
         let unread = Unread::new(shared.store.segments_with_bad_blocks(), &replicas);
         Self {
+            connections: Connections::new(&shared.limits),
             shared,
             quarantine: Mutex::new(Quarantine { unread, ..Quarantine::default() }),
             quarantined: Notify::new(),
@@ -127,10 +124,6 @@ impl Broker {
             moving: tokio::sync::Mutex::default(),
             beginnings: OnceLock::new(),
             floors: Mutex::new(floors),
-            clients: Mutex::default(),
-            next_client: AtomicU64::new(1),
-            unfinished: AtomicUsize::new(0),
-            waiting_output: AtomicUsize::new(0),
             commit_count: AtomicU64::new(0),
             sync_count: AtomicU64::new(0),
             fetched_back: AtomicU64::new(0),
@@ -154,6 +147,11 @@ impl Broker {
     /// What waits for the next commit, and the outcomes of earlier ones.
     pub fn commits(&self) -> &Commits {
         &self.shared.commits
+    }
+
+    /// The connections of clients.
+    pub const fn connections(&self) -> &Connections {
+        &self.connections
     }
 
     /// Which topics have changed, for the mesh.
@@ -350,7 +348,7 @@ impl Broker {
 
     /// Follow these policies from now on, in place of those before.
     pub fn set_policies(&self, policies: Policies) {
-        self.follow(policies, || self.topics().chain(self.failover_topics()));
+        self.follow(policies, || self.topics().chain(self.failovers().topics()));
     }
 
     /// Follow policies that differ from those before only for these topics.
@@ -369,11 +367,6 @@ impl Broker {
         self.shared.have_policies.notify_one();
     }
 
-    /// The channels that make their topics refuse publishes, each with how long it has been full.
-    pub fn full_channels(&self) -> Vec<(TopicName, ChannelName, Duration)> {
-        self.shared.full.list()
-    }
-
     /// A ticket for everything published or changed so far.
     pub fn barrier(&self) -> Ticket {
         self.shared.commits.barrier()
@@ -385,141 +378,6 @@ impl Broker {
     /// They were not written.
     pub async fn settled(&self, ticket: Ticket) -> Result<(), Refused> {
         self.shared.commits.wait(ticket).await
-    }
-
-    /// Register a connection.
-    pub fn connect(&self, remote_address: String, remote_ip: String, connected: SystemTime) -> Arc<Client> {
-        let id = self.next_client.fetch_add(1, Ordering::Relaxed);
-        let client = Arc::new(Client::new(id, remote_address, remote_ip, connected));
-        self.clients.lock().insert(id, Arc::clone(&client));
-        client
-    }
-
-    /// Record that a connection holds `now` bytes of an unfinished command, instead of `before`. Return whether
-    /// that is too much.
-    pub fn track_unfinished_input(&self, before: usize, now: usize) -> bool {
-        if now <= before {
-            self.unfinished.fetch_sub(before - now, Ordering::Relaxed);
-            return false;
-        }
-        let total = self.unfinished.fetch_add(now - before, Ordering::Relaxed) + now - before;
-        total > self.shared.limits.max_unfinished_input && now > UNFINISHED_FREE
-    }
-
-    /// Bytes of partly received commands, over all connections.
-    pub fn unfinished_input(&self) -> usize {
-        self.unfinished.load(Ordering::Relaxed)
-    }
-
-    /// Record that `now` bytes wait for a client, instead of `before`.
-    pub fn track_output(&self, before: usize, now: usize) {
-        if now >= before {
-            self.waiting_output.fetch_add(now - before, Ordering::Relaxed);
-        } else {
-            self.waiting_output.fetch_sub(before - now, Ordering::Relaxed);
-        }
-    }
-
-    /// Output bytes that wait for clients, over all connections.
-    pub fn waiting_output(&self) -> usize {
-        self.waiting_output.load(Ordering::Relaxed)
-    }
-
-    /// Whether so many bytes wait that clients should get no more than they read.
-    pub fn is_output_tight(&self) -> bool {
-        self.waiting_output() >= self.shared.limits.max_waiting_output
-    }
-
-    /// Remove a connection.
-    pub fn disconnect(&self, client: &Client) {
-        self.clients.lock().remove(&client.id);
-    }
-
-    /// Number of connections.
-    pub fn connections(&self) -> usize {
-        self.clients.lock().len()
-    }
-
-    /// Ask all connections to close.
-    pub fn close_clients(&self) {
-        self.clients.lock().values().for_each(|client| client.close());
-    }
-
-    /// Ask the connection of the client at `address` to close. Return whether there is one.
-    pub fn close_client(&self, address: &str) -> bool {
-        let clients = self.clients.lock();
-        let found = clients.values().find(|client| client.has_address(address));
-        found.inspect(|client| client.close()).is_some()
-    }
-
-    /// Wait until no connection is left.
-    pub async fn drained(&self) {
-        while self.connections() > 0 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    }
-
-    /// Refuse publishes while the node gives its messages away, or take them again.
-    pub fn set_draining(&self, draining: bool) {
-        self.shared.admission.set_draining(draining);
-    }
-
-    /// Whether publishes are refused [for that reason](Self::set_draining).
-    pub fn is_draining(&self) -> bool {
-        self.shared.admission.is_draining()
-    }
-
-    /// Whether publishes are refused for lack of disk space.
-    pub fn is_disk_full(&self) -> bool {
-        matches!(self.shared.admission.refusal(), Some(Refused::DiskFull(_)))
-    }
-
-    /// Refuse the publishes of clients from now on. What the node [owes](crate::Admit::Owed) is still stored.
-    pub fn refuse_clients(&self) {
-        self.shared.admission.stop();
-    }
-
-    /// Whether it does.
-    pub fn refuses_clients(&self) -> bool {
-        self.shared.admission.is_stopping()
-    }
-
-    /// Refuse all publishes and changes from now on.
-    pub fn refuse(&self) {
-        self.shared.admission.exit();
-    }
-
-    /// Whether it [does](Self::refuse).
-    pub fn has_exited(&self) -> bool {
-        self.shared.admission.has_exited()
-    }
-
-    /// The connections that have published, and those of sidecars.
-    pub fn producers(&self) -> Vec<ClientStats> {
-        let clients = self.clients.lock();
-        let stats = clients.values().map(|client| client.stats());
-        stats
-            .filter(|client| {
-                !client.pub_counts.is_empty() || client.user_agent.starts_with(bruit_wire::SIDECAR_AGENT)
-            })
-            .collect()
-    }
-
-    /// Check that the last write to the journal succeeded, and that publishes are not refused for lack of space.
-    ///
-    /// # Errors
-    /// The disk's error, that a write hangs, or that the disk is full. nsqd would notice a full disk only at the next publish.
-    pub fn health(&self) -> Result<(), String> {
-        if let Some(error) = &*self.last_error.lock() {
-            return Err(error.to_string());
-        }
-        if let Some(waited) = self.commits().stalled() {
-            return Err(format!("a write to the disk has not returned for {} s", waited.as_secs()));
-        }
-        match self.shared.admission.refusal() {
-            None | Some(Refused::Exiting) => Ok(()),
-            Some(why) => Err(why.to_string()),
-        }
     }
 
     pub(super) fn set_last_error(&self, error: Option<Arc<str>>) {

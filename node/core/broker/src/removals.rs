@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bruit_journal::{beginnings::Beginnings, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicKey};
 
-use crate::{channel::Channel, floors::Reach, registry::Broker, topic::Topic};
+use crate::{
+    channel::Channel, floors::Reach, registry::Broker, replication::replicas::ReplicaStore, topic::Topic,
+};
 
 /// A deletion, or an order to empty, that the copies of an absent owner's topic have missed.
 #[derive(Debug, Clone)]
@@ -39,22 +41,24 @@ impl Broker {
             return false;
         }
         let lasting = lasting();
-        ends.iter().for_each(|(one, end)| one.renew(*end, &lasting));
+        ends.iter().for_each(|(one, end)| one.boundaries().renew(*end, &lasting));
         true
     }
+}
 
+impl ReplicaStore<'_> {
     /// Apply removals to copies, as far as nobody serves them yet. `lasting` are the topic's channels that the mesh knows now.
-    pub async fn remove_from_replica(&self, key: &TopicKey, missed: &[Missed], lasting: &[ChannelName]) {
-        let Some(recovered) = self.replicas.lock().recovered(key) else { return };
-        let replays = self.replicas.lock().known_replays(key);
+    pub async fn remove(&self, key: &TopicKey, missed: &[Missed], lasting: &[ChannelName]) {
+        let Some(recovered) = self.broker.replicas.lock().recovered(key) else { return };
+        let replays = self.broker.replicas.lock().known_replays(key);
         let copies = Unserved(Topic::recovered(
             key.clone(),
-            self.shared(),
+            self.broker.shared(),
             recovered,
             replays,
             &Beginnings::default(),
         ));
-        let served = self.served.get(key.as_str());
+        let served = self.broker.served.get(key.as_str());
         // The deletion of a topic may take its channels along, and leave their later messages to the next one. So they are
         // emptied first.
         let of_channels = missed.iter().filter(|removal| removal.channel.is_some());
@@ -66,7 +70,7 @@ impl Broker {
             }
         }
         // A channel writes what it has finished with the next commit, and has to exist until then.
-        drop(self.settled(self.barrier()).await);
+        drop(self.broker.settled(self.broker.barrier()).await);
     }
 }
 
@@ -80,7 +84,7 @@ impl Unserved {
         match &removal.channel {
             None if !removal.is_deletion => drop(topic.empty_below(end)),
             // If the name is in use again, later messages may be on their way from another replica.
-            None if is_followed || !lasting.is_empty() => topic.renew(end, lasting),
+            None if is_followed || !lasting.is_empty() => topic.boundaries().renew(end, lasting),
             None => drop(topic.delete()),
             Some(name) => {
                 if let Some(channel) = topic.channel(name.as_str()) {
@@ -131,6 +135,6 @@ impl Unserved {
 
 impl Drop for Unserved {
     fn drop(&mut self) {
-        self.0.stop_serving();
+        self.0.replication().stop_serving();
     }
 }

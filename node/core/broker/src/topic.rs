@@ -41,8 +41,8 @@ mod keys;
 mod late;
 mod memory;
 mod recovery;
-mod replication;
-mod resume;
+pub(crate) mod replication;
+pub(crate) mod resume;
 pub(crate) mod stager;
 pub(crate) mod terms;
 pub(crate) mod times;
@@ -53,6 +53,10 @@ pub(crate) mod waiting;
 pub use figures::TopicStats;
 
 /// A topic.
+///
+/// Its own methods publish, and manage its channels. The other subjects are parts: [`messages`](Self::messages),
+/// [`history`](Self::history), [`positions`](Self::positions), [`boundaries`](Self::boundaries), [`unclaimed`](Self::unclaimed),
+/// [`broadcasts`](Self::broadcasts) and [`replication`](Self::replication).
 ///
 /// Lock order: `core`, a channel's lock, `tail`; and separately `stage`, then the commit loop's lock. No lock is
 /// held across an await.
@@ -94,7 +98,7 @@ struct Core {
     finished_elsewhere: BTreeMap<ChannelName, RangeSet>,
     /// Channels that were made because an absent owner had them, and not by a user.
     restored: Vec<ChannelName>,
-    /// See [`Topic::renewals`].
+    /// See [`Boundaries::renewals`](crate::Boundaries::renewals).
     renewals: u64,
     /// The first number of this start, or since it has skipped those of a life which the disk has lost.
     first: u64,
@@ -336,7 +340,7 @@ impl Topic {
     /// Drop the messages with numbers below `end` that no channel sees yet.
     pub(super) fn empty_below(self: &Arc<Self>, end: u64) -> Ticket {
         let mut core = self.core.lock();
-        self.stop_waiting_below(&mut core, end);
+        self.unclaimed().stop_waiting_below(&mut core, end);
         let mut tail = self.tail.lock();
         let hidden = |tail: &Tail| tail.hidden().waiting + tail.hidden().deferred;
         let before = hidden(&tail);
@@ -511,9 +515,11 @@ impl Topic {
     /// Create the channels with which the topic begins. Each gets all messages so far.
     pub fn begin(self: &Arc<Self>, channels: &[ChannelName]) {
         self.wait();
-        let waiting = self.waiting();
+        let waiting = self.unclaimed().numbers();
         for channel in channels {
-            if let Err(refused) = self.channel_or_create(channel).map(|it| self.give_waiting(&it, &waiting)) {
+            if let Err(refused) =
+                self.channel_or_create(channel).map(|it| self.unclaimed().give_waiting(&it, &waiting))
+            {
                 tracing::warn!("the topic {} begins without the channel {channel}: {refused}", self.name());
             }
         }
@@ -572,7 +578,7 @@ impl CommitSource for Topic {
     }
 
     fn refused(&self, parts: &[Committed]) {
-        self.take_back_refused(parts);
+        self.replication().take_back_refused(parts);
     }
 
     fn is_replicated(&self) -> bool {

@@ -11,7 +11,7 @@ use bruit_policy::Policies;
 use bruit_wire::{NodeMs, WallMs, nsq::MessageView};
 use serde::{Deserialize, Serialize};
 
-use crate::{channel::Channel, registry::Broker, topic::Topic};
+use crate::{channel::Channel, topic::Topic, unheard::LateNews};
 
 /// A moment in the past, by both clocks of this node. Only the wall time is stored, since node time ends with the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,22 +24,22 @@ pub struct Moment {
     pub wall: WallMs,
 }
 
-impl Broker {
+impl LateNews<'_> {
     /// The moment that was `age_ms` ago, however the wall clock has been set since.
     pub fn moment_before(&self, age_ms: u64) -> Moment {
-        let clock = self.clock();
+        let clock = self.broker.clock();
         let wall_ms = clock.stamp_before(clock.age_beyond_doubt(age_ms));
         let (node_ms, wall_ms) = match clock.now().checked_sub(age_ms) {
             Some(node_ms) => (node_ms, wall_ms),
             // Only the mesh remembers that the clock of an earlier process was behind.
-            None => (0, self.shared().standing.lock().lowest_stamp(None, wall_ms)),
+            None => (0, self.broker.shared().standing.lock().lowest_stamp(None, wall_ms)),
         };
         Moment { node: NodeMs(node_ms), wall: WallMs(wall_ms) }
     }
 
     /// Say whether drops may have to be undone, even those after which this node has stayed in touch with most others.
     pub fn doubt_drops(&self, is_in_doubt: bool) {
-        self.shared().doubts_drops.store(is_in_doubt, Ordering::Relaxed);
+        self.broker.shared().doubts_drops.store(is_in_doubt, Ordering::Relaxed);
     }
 }
 
@@ -78,22 +78,23 @@ impl Topic {
 
         // Another node's clock has stamped the messages of a copy.
         if channel.follows() && self.is_journalled() && !self.key().is_replica() {
-            let first = self.first_since(since.wall.0).await.max(channel.began());
-            suspects.extend(self.stored(self.unseen_from()).within(first, u64::MAX));
+            let first = self.positions().first_since(since.wall.0).await.max(channel.began());
+            suspects.extend(self.positions().stored(self.messages().unseen_from()).within(first, u64::MAX));
         }
-        let since_start = || RangeSet::from_iter([(self.position_at_start(None).end, u64::MAX)]);
+        let since_start = || RangeSet::from_iter([(self.positions().position_at_start(None).end, u64::MAX)]);
         let filters = channel.old_filters();
         let suspects = suspects.difference(&filters.first().map_or_else(since_start, |it| it.spared.clone()));
         let is_newly_wanted = |it: &MessageView<'_>| {
             !old.fits(it.content()) && new.as_ref().is_none_or(|new| new.fits(it.content()))
         };
         // If they cannot be read now, all of them come again.
-        let mut dropped = self.sieve(suspects.clone(), is_newly_wanted).await.unwrap_or(suspects);
+        let mut dropped = self.history().sieve(suspects.clone(), is_newly_wanted).await.unwrap_or(suspects);
 
         // The filter may have changed again since. What has outlasted one filter, and fits all later ones, went to consumers.
         let mut fitting = dropped.clone();
         for (later, earlier) in filters.iter().zip(filters.iter().skip(1)) {
-            fitting = self.sieve(fitting, |it| later.only.fits(it.content())).await.unwrap_or_default();
+            fitting =
+                self.history().sieve(fitting, |it| later.only.fits(it.content())).await.unwrap_or_default();
             dropped = dropped.difference(&fitting.intersection(&earlier.spared));
         }
         dropped

@@ -23,37 +23,53 @@ const LATEST: Keep = Keep { age: Some(Broker::FOR_STRANGERS_MS), bytes: Some(FOR
 impl Broker {
     /// For how long a node keeps finished messages for strangers.
     pub const FOR_STRANGERS_MS: u64 = 15 * 60_000;
+}
 
+/// What is kept for channels and policies of which this node may hear late.
+#[derive(Debug, Clone, Copy)]
+pub struct LateNews<'a> {
+    pub(crate) broker: &'a Broker,
+}
+
+impl Broker {
+    /// What is kept for channels and policies of which this node may hear late.
+    pub const fn late_news(&self) -> LateNews<'_> {
+        LateNews { broker: self }
+    }
+}
+
+impl LateNews<'_> {
     /// Have copies retain what `keep` names while these nodes are out of reach.
     pub fn note_out_of_reach(&self, nodes: BTreeSet<u64>, keep: Keep) {
-        let mut out_of_reach = self.shared().out_of_reach.lock();
+        let mut out_of_reach = self.broker.shared().out_of_reach.lock();
         if !nodes.is_subset(&out_of_reach.0) {
             // The replicas have to be compared anew.
-            self.shared().has_backdated.store(true, Ordering::Relaxed);
+            self.broker.shared().has_backdated.store(true, Ordering::Relaxed);
         }
         *out_of_reach = (nodes, keep);
     }
 
     /// What the copies of a topic retain for that reason.
     fn kept_for_parted(&self, key: &TopicKey) -> Option<Keep> {
-        let (nodes, keep) = &*self.shared().out_of_reach.lock();
+        let (nodes, keep) = &*self.broker.shared().out_of_reach.lock();
         // What an owner creates after it is out of reach comes after all its messages here.
         let is_parted = nodes.iter().any(|node| Some(*node) != key.owner());
-        (is_parted && !self.is_reserved(key.name().as_str())).then_some(*keep)
+        (is_parted && !self.broker.is_reserved(key.name().as_str())).then_some(*keep)
     }
 
     /// Have the copies of these owners, which retire or have just done so, retain what they have kept for strangers.
     pub fn note_retirees(&self, owners: BTreeSet<u64>) {
-        *self.shared().retirees.lock() = owners;
+        *self.broker.shared().retirees.lock() = owners;
     }
 
     /// Whether the copies of a topic retain what its owner keeps for strangers.
     fn copies_latest(&self, key: &TopicKey) -> bool {
         let retires = match key.owner() {
-            Some(owner) => self.shared().retirees.lock().contains(&owner),
-            None => self.is_draining(),
+            Some(owner) => self.broker.shared().retirees.lock().contains(&owner),
+            None => self.broker.intake().is_draining(),
         };
-        (retires && !self.is_reserved(key.name().as_str())) || self.is_copy_of_broadcast(key)
+        (retires && !self.broker.is_reserved(key.name().as_str()))
+            || self.broker.failovers().is_copy_of_broadcast(key)
     }
 
     /// What the copies of a topic retain for either reason. A partition asks for no less than a retirement.
@@ -63,11 +79,11 @@ impl Broker {
 
     /// The lowest number that an owner keeps for strangers. This applies to every topic at all times, so it reads nothing.
     pub(crate) fn kept_for_strangers(&self, topic: &Topic) -> u64 {
-        let now = self.shared().clock.now();
-        let share = FOR_STRANGERS_BYTES / self.topic_count().max(1) as u64;
+        let now = self.broker.shared().clock.now();
+        let share = FOR_STRANGERS_BYTES / self.broker.topic_count().max(1) as u64;
         topic.with_tail(|tail| {
             tail.progress
-                .end_before(Self::FOR_STRANGERS_MS, now)
+                .end_before(Broker::FOR_STRANGERS_MS, now)
                 .unwrap_or(0)
                 .max(tail.last_bytes(share, false))
         })
@@ -80,7 +96,7 @@ impl Broker {
 
     /// Whether they do so as history, or for a member that is out of reach.
     pub fn copies_history(&self, key: &TopicKey) -> bool {
-        self.policies().history(key.name().as_str()).is_some() || self.kept_for_parted(key).is_some()
+        self.broker.policies().history(key.name().as_str()).is_some() || self.kept_for_parted(key).is_some()
     }
 
     /// The messages that a topic's replicas should have for channels of which nobody here has heard.
@@ -90,9 +106,9 @@ impl Broker {
             return RangeSet::default();
         };
         let first = match key.is_replica() || self.kept_for_parted(key).is_some() {
-            true => topic.kept_from(keep).await,
+            true => topic.history().kept_from(keep).await,
             false => self.kept_for_strangers(topic),
         };
-        topic.stored(u64::MAX).within(first, u64::MAX).collect()
+        topic.positions().stored(u64::MAX).within(first, u64::MAX).collect()
     }
 }

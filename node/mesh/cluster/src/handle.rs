@@ -1,18 +1,19 @@
 //! What the rest of the node reads of the mesh, and asks of it.
 //!
-//! This file has the views, and each module one other subject. Whatever takes more than a few lines belongs in
+//! This file has the views. Each other subject is a part in a module of its own, such as [`MeshHandle::members`]. Whatever takes more than a few lines belongs in
 //! [`changes`](crate::changes), [`membership`](crate::membership), [`unused`](crate::unused) or [`transport`](crate::transport).
 
 mod by_time;
-mod connections;
-mod forgetting;
-mod keys;
+pub(crate) mod connections;
+pub(crate) mod forgetting;
+pub(crate) mod keys;
 pub(crate) mod limits;
-mod members;
-mod names;
-mod notes;
-mod policies;
-mod questions;
+pub(crate) mod members;
+pub(crate) mod names;
+pub(crate) mod notes;
+pub(crate) mod policies;
+pub(crate) mod questions;
+pub(crate) mod status;
 mod unused;
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};

@@ -35,7 +35,11 @@ pub use self::{
         pushes::pushed_channels,
     },
     core::{Namesake, report::MeshReport},
-    handle::{MeshHandle, limits::MeshLimit},
+    handle::{
+        MeshHandle, connections::Transport, forgetting::Departures, keys::ClusterKeys, limits::MeshLimit,
+        members::Members, names::Names, notes::Notes, policies::MeshPolicies, questions::Questions,
+        status::Status,
+    },
     membership::{
         address::{Choice, first_address, serves_own_host_only},
         ask,

@@ -160,7 +160,7 @@ pub async fn start(
         env.spawn_until(exit, renewal.follow(Arc::clone(&handle.core), config.reload.clone()));
     }
     if opening.retired {
-        handle.leave(false);
+        handle.members().leave(false);
     }
     let socket = bound.map(|bound| Datagrams::new(bound.gossip));
     standing::start(&handle.changes, &remembered, exit);

@@ -24,9 +24,10 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     patience: Duration,
 ) -> io::Result<T> {
     let peer = node.mesh.view().member(other).ok_or(io::ErrorKind::NotFound)?.peer;
-    let patience = node.mesh.patience(other, patience);
+    let patience = node.mesh.transport().patience(other, patience);
     let asking = async {
-        let mut link = Framed::over(node.mesh.open_over_quic(&peer, Purpose::Home).await?, node.frame_max);
+        let mut link =
+            Framed::over(node.mesh.transport().open_over_quic(&peer, Purpose::Home).await?, node.frame_max);
         link.output.send(vec![frame_of(question)]).await?;
         link.input.message_within(&patience).await
     };

@@ -100,5 +100,5 @@ fn depth(node: &Node, topic: &TopicName, channel: &str) -> u64 {
 }
 
 fn owners(node: &Node) -> Vec<NodeId> {
-    node.broker.replica_owners().into_iter().map(NodeId::new).collect()
+    node.broker.replicas().owners().into_iter().map(NodeId::new).collect()
 }

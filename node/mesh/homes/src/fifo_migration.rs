@@ -106,7 +106,7 @@ pub(crate) fn migrate(node: &Node, topics: &[TopicName]) {
     };
     let changes = Vec::from_iter(topics.iter().flat_map(news));
     if !changes.is_empty() {
-        node.mesh.change_homes(&changes);
+        node.mesh.notes().change_homes(&changes);
     }
 }
 
@@ -118,7 +118,10 @@ pub(crate) fn current_view(node: &Node, topic: &TopicName) -> Arc<View> {
 
 /// Unset the policy of topics that are gone.
 pub(crate) async fn forget(node: &Node, topics: &[&TopicName]) {
-    node.mesh.set_policies(topics.iter().map(|topic| policy(topic, String::new())).collect(), "").await;
+    node.mesh
+        .policies()
+        .set_policies(topics.iter().map(|topic| policy(topic, String::new())).collect(), "")
+        .await;
 }
 
 /// The policy for a queue that lacks it. The home is this node, unless the topic has one.

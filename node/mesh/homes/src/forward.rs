@@ -210,7 +210,7 @@ impl Lines {
             ours
         } else {
             let peer = node.mesh.view().member(home).ok_or(io::ErrorKind::NotFound)?.peer;
-            Framed::over(node.mesh.open_bulk(&peer, Purpose::Home).await?, node.frame_max)
+            Framed::over(node.mesh.transport().open_bulk(&peer, Purpose::Home).await?, node.frame_max)
         };
         link.output.send(vec![frame_of(&Request::Publish { topic: line.topic.clone(), wanted })]).await?;
         Ok(link)
@@ -225,7 +225,7 @@ fn route(node: &Node, topic: &TopicName) -> Result<Route, String> {
         return Ok(plain);
     }
     // After a start, the saved term may be from before a failover.
-    if !node.mesh.has_started() {
+    if !node.mesh.members().has_started() {
         return Err("this node has not reached its mesh yet".to_owned());
     }
 
@@ -304,7 +304,7 @@ impl Line {
     /// Return once a link is of no more use.
     async fn watch(&self, node: &Node, used: Route) -> End {
         let (mut progress, mut progressed) = (self.jobs.lock().progress, Instant::now());
-        let patience = node.mesh.patience(used.node, HOME_WAIT);
+        let patience = node.mesh.transport().patience(used.node, HOME_WAIT);
         let mut last_seen = Instant::now();
         let generation = || node.mesh.view().member(used.node).map(|member| member.peer.generation);
         let opened_to = generation();

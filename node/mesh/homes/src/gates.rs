@@ -52,7 +52,7 @@ struct Subject<'a> {
 
 pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
     let node = &home_terms.node;
-    while !node.mesh.has_started() {
+    while !node.mesh.members().has_started() {
         sleep(INTERVAL).await;
     }
 
@@ -133,7 +133,7 @@ fn waits(policies: &Policies, topic: &TopicName, channel: &ChannelName) -> bool 
 /// A node that has found no mesh may only be cut off, so it leaves the notes of other homes alone.
 fn looks_after(node: &Node, view: &View, home: &Home) -> bool {
     let is_home = home.current().is_some_and(|term| term.node == view.me());
-    is_steward(view, home) && (is_home || node.mesh.has_settled())
+    is_steward(view, home) && (is_home || node.mesh.members().has_settled())
 }
 
 /// The channels for the next round.
@@ -165,7 +165,7 @@ fn forget_terms(node: &Node, view: &View, closed: &[Closed]) {
         changes.extend(gone.into_iter().map(|change| (topic.clone(), change)));
     }
     if !changes.is_empty() {
-        node.mesh.change_homes(&changes);
+        node.mesh.notes().change_homes(&changes);
     }
 }
 

@@ -154,7 +154,7 @@ impl HomeTerms {
         let _ = timeout(ARBITER_WAIT, decided).await;
 
         let is_open = || {
-            node.mesh.has_started()
+            node.mesh.members().has_started()
                 && !node.is_leaving()
                 && !has_home(&fifo_migration::current_view(node, topic))
         };
@@ -180,7 +180,7 @@ impl HomeTerms {
             let view = node.mesh.view();
             let term = view.home(topic.as_str()).and_then(Home::current);
             term.is_some_and(|term| term.node == view.me() && forwarder != view.me())
-                && node.mesh.has_started()
+                && node.mesh.members().has_started()
                 && !node.broker.policies().has_home(topic.as_str())
         };
         // More often, one of the two has yet to hear of a policy.
@@ -203,7 +203,7 @@ impl HomeTerms {
             self.node.broker.policies().term(topic.as_str()).unwrap_or(0) >= term.max(latest)
         };
         let known = async {
-            while !is_known() && !self.node.broker.has_exited() {
+            while !is_known() && !self.node.broker.intake().has_exited() {
                 sleep(NEWS_LOOK).await;
             }
         };
@@ -287,7 +287,8 @@ fn own_term(node: &Node, topic: &TopicName) -> Option<u64> {
         (fifo_migration::current_view(node, topic), node.broker.policies());
     let home = view.home(topic.as_str()).filter(|home| !home.is_contested())?;
     // After a start, the saved term may be from before a failover.
-    let term = home.current().filter(|term| term.node == view.me() && node.mesh.has_started())?.number;
+    let term =
+        home.current().filter(|term| term.node == view.me() && node.mesh.members().has_started())?.number;
     // The broker has to follow it too, or it would not hold the new term's messages back.
     (policies.has_home(topic.as_str()) && policies.term(topic.as_str()) == Some(term)).then_some(term)
 }
@@ -342,7 +343,7 @@ impl HomeTerm {
             place.take_if(|Place { owner, sequence, .. }| {
                 deleted
                     .entry(*owner)
-                    .or_insert_with(|| node.mesh.deleted(&self.topic, *owner))
+                    .or_insert_with(|| node.mesh.names().deleted(&self.topic, *owner))
                     .contains(*sequence)
             });
         }

@@ -39,7 +39,7 @@ pub(crate) fn serve(home_terms: Arc<HomeTerms>, from: NodeId, link: impl FnOnce(
 async fn answer(home_terms: &Arc<HomeTerms>, from: NodeId, link: &mut Framed) -> io::Result<()> {
     let (asked, background) = (Arc::clone(home_terms), &home_terms.node.env.background);
     let mesh = &home_terms.node.mesh;
-    let last = match link.input.message_within(&mesh.patience_with_all(HOME_WAIT)).await? {
+    let last = match link.input.message_within(&mesh.transport().patience_with_all(HOME_WAIT)).await? {
         Request::Publish { topic, wanted } => {
             frame_of(&Answer::Closed(publish(home_terms, from, link, topic, wanted).await?))
         }
@@ -58,7 +58,7 @@ async fn answer(home_terms: &Arc<HomeTerms>, from: NodeId, link: &mut Framed) ->
     };
     link.output.send(vec![last]).await?;
     let closed = async { while link.input.frame().await.is_ok() {} };
-    let _ = mesh.patience_with_all(LINGER).wait_for(closed).await;
+    let _ = mesh.transport().patience_with_all(LINGER).wait_for(closed).await;
     Ok(())
 }
 
@@ -67,7 +67,7 @@ async fn answer_keys(home_terms: &HomeTerms, question: &KeysOf) -> io::Result<Ke
     if !home_terms.hear_of(&question.topic, question.term).await {
         return Err(io::Error::other("this node has not heard of the term"));
     }
-    if !home_terms.node.mesh.has_started() {
+    if !home_terms.node.mesh.members().has_started() {
         return Err(io::Error::other("this node has yet to hear what was deleted while it was away"));
     }
     home_terms.fence();
@@ -85,7 +85,7 @@ async fn publish(
     let node = &home_terms.node;
     if let Some(why) = home_terms.lasting_refusal(&topic) {
         link.output.send(vec![frame_of(&Answer::Ready)]).await?;
-        node.mesh.patience_with_all(HOME_WAIT).wait_for(link.input.frame()).await??;
+        node.mesh.transport().patience_with_all(HOME_WAIT).wait_for(link.input.frame()).await??;
         link.output.send(vec![frame_of(&Answer::Refused(why, Some(Code::Unavailable.into())))]).await?;
         return Ok(None);
     }
@@ -123,7 +123,7 @@ async fn take_batches(
     let mut told_progress = Instant::now();
     loop {
         let next = async {
-            node.broker.wait_to_publish().await;
+            node.broker.intake().wait_to_publish().await;
             link.input.frame_or_part().await
         };
         let frame = select! {

@@ -74,7 +74,7 @@ impl Inherited {
     ) -> Vec<Option<Place>> {
         let Some(dedupe) = dedupe.filter(|_| !self.keys.is_empty()) else { return Vec::new() };
         let (now, wall_ms) = (Instant::now(), WallMs(broker.clock().wall()));
-        let doubt = broker.key_doubt(dedupe.within);
+        let doubt = broker.dedupe().doubt(dedupe.within);
         let left_ms = |until: &Instant| millis(until.saturating_duration_since(now));
         let earlier = |(content, _): &Message<'_>| {
             let (hash, time) =
@@ -193,7 +193,7 @@ pub(crate) async fn inherit(
             let ask_one = |node, other| ask_all_pages(node, other, question.clone());
             let answers = asking::for_each(&node, question.asked.iter().copied(), ask_one).await;
             if answers.iter().all(|(_, keys)| keys.is_ok()) {
-                let held = Some((node.mesh.node_id(), node.broker.hold_keys()));
+                let held = Some((node.mesh.node_id(), node.broker.dedupe().hold()));
                 let inherited = RwLock::new(Inherited { until, held, ..Inherited::default() });
                 learn(&inherited, answers);
                 return Ok(inherited.into_inner());
@@ -212,7 +212,7 @@ pub(crate) async fn inherit(
                 }
                 tracing::warn!(
                     "{} does not respond, so repeats in {topic} are recognised by its replicas' copies: {why}",
-                    node.mesh.label(silent)
+                    node.mesh.members().label(silent)
                 );
                 given_up.insert(silent);
             }
@@ -275,7 +275,7 @@ fn learn(inherited: &RwLock<Inherited>, answers: Vec<(NodeId, io::Result<Answer>
 }
 
 async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> io::Result<Answer> {
-    let (mut answer, limit) = (Answer::default(), node.broker.hold_keys().limit());
+    let (mut answer, limit) = (Answer::default(), node.broker.dedupe().hold().limit());
     loop {
         let Keys { keys, next, clock_ms, times } = match other == node.mesh.node_id() {
             true => read(&node, &question).await?,
@@ -317,12 +317,12 @@ pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &Keys
         } else {
             part.first_recent(dedupe.within).await
         };
-        let browsed = part.browse(first, PAGE.0, PAGE.1).await?;
+        let browsed = part.messages().browse(first, PAGE.0, PAGE.1).await?;
         if browsed.next == first {
             continue;
         }
 
-        let deleted = node.mesh.deleted(topic, owner);
+        let deleted = node.mesh.names().deleted(topic, owner);
         let last_ahead_ms = part.last_ahead_ms().await?;
         let (now_ms, own_ahead_ms) = (WallMs(node.env.wall_ms()), node.clock_ahead_ms());
         let mut ages = KeyAges::at(now_ms.0);

@@ -90,7 +90,7 @@ impl Homes {
 
         // This keeps the mesh alive, so the mesh must not keep this alive: a node that has ended releases its sockets.
         let serving = Arc::downgrade(&home_terms);
-        node.mesh.serve_bulk(
+        node.mesh.transport().serve_bulk(
             Purpose::Home,
             Arc::new(move |from, stream| {
                 if let Some(home_terms) = serving.upgrade() {
@@ -160,6 +160,7 @@ impl Homes {
     /// Once the node exits: wait until publishers here and at other nodes have their answers.
     pub async fn parted(&self) {
         // Whoever is left then learns that the link has broken.
-        let _ = self.node().mesh.patience_with_all(PARTING).wait_for(self.node().until_idle()).await;
+        let _ =
+            self.node().mesh.transport().patience_with_all(PARTING).wait_for(self.node().until_idle()).await;
     }
 }

@@ -130,7 +130,7 @@ pub(crate) async fn tend(node: Arc<Node>, tenure: Arc<Tenure>) {
                 }
                 decided_for = Some(voters.absent.clone());
             }
-            let is_outvoted = !mandate.get().covers_all(&claims) && node.mesh.has_started();
+            let is_outvoted = !mandate.get().covers_all(&claims) && node.mesh.members().has_started();
             note_outcome(&tenure, is_outvoted);
             if matches!(mandate.get(), Mandate::All) {
                 established = view;

@@ -127,7 +127,7 @@ impl Node {
 
     /// Whether an absent member has said as it stopped that it had no unfinished messages.
     pub(crate) fn has_left_nothing(&self, view: &View, node: NodeId) -> bool {
-        view.member(node).is_some_and(|it| !it.is_live() && self.mesh.has_left_nothing(&it.peer))
+        view.member(node).is_some_and(|it| !it.is_live() && self.mesh.departures().has_left_nothing(&it.peer))
     }
 
     /// Make each node the home of its topic, and wait until the live nodes know. The view shows it before this first waits.
@@ -139,13 +139,13 @@ impl Node {
                 let term = next_term(view.home(topic.as_str()), *node);
                 tracing::info!(
                     "the home of the topic {topic} is {} from now on, in term {}",
-                    self.mesh.label(*node),
+                    self.mesh.members().label(*node),
                     term.number
                 );
                 (topic.clone(), HomeChange::Begin(term))
             };
-            let news = self.mesh.change_homes(&Vec::from_iter(homes.iter().map(begin)));
-            self.mesh.spread_homes(news).await;
+            let news = self.mesh.notes().change_homes(&Vec::from_iter(homes.iter().map(begin)));
+            self.mesh.notes().spread_homes(news).await;
         }
     }
 

@@ -47,8 +47,9 @@ impl Replay {
         let news = self
             .node
             .mesh
+            .notes()
             .change_homes(&[(topic, HomeChange::ReplayBegun(channel, Some(u64::from_le_bytes(id))))]);
-        self.node.mesh.spread_homes(news).await;
+        self.node.mesh.notes().spread_homes(news).await;
     }
 }
 

@@ -71,7 +71,7 @@ pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
         );
         deleted
             .note(view.homes().map(|(topic, _)| topic).filter(|it| view.was_deleted(it.as_str())).cloned());
-        let has_started = node.mesh.has_started();
+        let has_started = node.mesh.members().has_started();
         if has_started && !node.is_leaving() {
             let next = homes().filter_map(|(topic, home)| {
                 Some((topic.clone(), successor(node, &view, &away, topic, home)?))
@@ -90,7 +90,7 @@ pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
         let has_homes = view.homes().next().is_some();
         let is_pending = !away.0.is_empty()
             || !deleted.0.is_empty()
-            || (has_homes && (!has_started || node.broker.is_draining()));
+            || (has_homes && (!has_started || node.broker.intake().is_draining()));
         drop((view, policies));
         match (is_pending, has_keys) {
             (true, _) => drop(timeout(RECHECK, node.mesh.view_after(shown)).await),
@@ -128,7 +128,7 @@ fn successor(
 ) -> Option<NodeId> {
     let (me, current) = (view.me(), home.current()?.node);
     if current == me {
-        return match node.broker.is_draining() {
+        return match node.broker.intake().is_draining() {
             // Nothing else would end the term of a node that has no replicas.
             true if node.replication.replicas().is_empty() => heir(view, |_| true),
             true => replica_as_heir(node, view, Extent::History),
@@ -145,7 +145,7 @@ fn successor(
     }
 
     // Nodes come back from an outage in any order, and the first one may only have begun to copy.
-    if node.mesh.expected_members().contains(&current) {
+    if node.mesh.members().expected_members().contains(&current) {
         return None;
     }
 
@@ -159,7 +159,7 @@ fn successor(
     }
 
     // A sidecar that finds nobody is cut off, and not the last node of its mesh.
-    if !node.mesh.has_settled() && !holds_copies(view, me) {
+    if !node.mesh.members().has_settled() && !holds_copies(view, me) {
         return None;
     }
 
@@ -168,7 +168,8 @@ fn successor(
         view.member(current).is_some_and(|it| !it.is_live() && view.missed(current, topic.as_str()));
     let may_have_keys = node.broker.policies().dedupe(topic.as_str()).is_some();
     let is_awaited = has_had_topic && (may_have_keys || !node.has_left_nothing(view, current));
-    let has_waited = away.has_lasted(&current, UNKNOWN_FOR) || node.mesh.was_written_off(current);
+    let has_waited =
+        away.has_lasted(&current, UNKNOWN_FOR) || node.mesh.departures().was_written_off(current);
     (!is_awaited && has_waited && first_replica.is_none() && fit(view).next() == Some(me))
         .then(|| home_near(view, topic, current).unwrap_or(me))
 }
@@ -197,7 +198,7 @@ pub(crate) async fn hand_over(node: &Node) {
             .filter(|(topic, home)| is_mine(home) && node.replication.has_movable_home(view, topic));
         Vec::from_iter(own.map(|(topic, _)| topic.clone()))
     };
-    if !node.mesh.has_started() || own(&node.mesh.view()).is_empty() {
+    if !node.mesh.members().has_started() || own(&node.mesh.view()).is_empty() {
         return;
     }
 
@@ -241,6 +242,6 @@ async fn forget_deleted(node: &Node, view: &View, deleted: &Since<TopicName>) {
     if !changes.is_empty() {
         // First this, or the terms would be read from there again.
         fifo_migration::forget(node, &topics).await;
-        node.mesh.change_homes(&changes);
+        node.mesh.notes().change_homes(&changes);
     }
 }

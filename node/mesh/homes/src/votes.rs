@@ -27,7 +27,7 @@ pub(crate) fn is_waived(node: &Node) -> bool {
 }
 
 pub(crate) fn voters(node: &Node) -> Voters {
-    let missing = node.mesh.missing_keepers();
+    let missing = node.mesh.members().missing_keepers();
     let (view, mut voters) = (node.mesh.view(), Voters { all: missing.clone(), absent: missing });
     for member in view.members().iter().filter(|it| view.serves_itself(it.peer.id)) {
         let id = member.peer.id;

@@ -56,7 +56,7 @@ pub fn start(
     let _ = lookups.asking.set(asking);
     broker.begin_topics_by(Box::new(KnownChannels {
         mesh: mesh.views(),
-        is_paused: mesh.pause_test(),
+        is_paused: mesh.names().pause_test(),
         lookups: Arc::clone(&lookups),
     }));
     env.spawn_until(exit, ask::run(env.clone(), Arc::clone(&lookups), mesh.clone(), asked, exit.clone()));

@@ -294,7 +294,7 @@ impl Session {
             registered_from: Some(self.peer),
             ..About::default()
         };
-        registry.mesh.register(id, about);
+        registry.mesh.status().register(id, about);
         self.producer = Some(Producer { id, names: BTreeSet::new() });
         Ok(())
     }
@@ -315,7 +315,7 @@ impl Session {
                 "too many topics and channels are registered at this node",
             ));
         }
-        self.registry.mesh.registered(*id, name.clone(), true);
+        self.registry.mesh.status().registered(*id, name.clone(), true);
         names.insert(name);
         Ok(())
     }
@@ -330,7 +330,7 @@ impl Session {
         for name in gone {
             names.remove(&name);
             self.registry.names.fetch_sub(1, Relaxed);
-            self.registry.mesh.registered(*id, name, false);
+            self.registry.mesh.status().registered(*id, name, false);
         }
     }
 }
@@ -340,7 +340,7 @@ impl Drop for Session {
         if let Some(Producer { id, names }) = self.producer.take() {
             self.registry.names.fetch_sub(names.len(), Relaxed);
             self.registry.registrants.fetch_sub(1, Relaxed);
-            self.registry.mesh.deregister(id);
+            self.registry.mesh.status().deregister(id);
             tracing::info!("the nsqd that had registered from {} is gone", self.peer);
         }
     }

@@ -120,7 +120,7 @@ impl Inviter {
             }
         }
         // Consumers here get what this node serves for others over links, too.
-        for topic in relays.broker.failover_topics().take(if has_new_feed { usize::MAX } else { 0 }) {
+        for topic in relays.broker.failovers().topics().take(if has_new_feed { usize::MAX } else { 0 }) {
             for number in topic.channels().iter().map(|channel| channel.number()) {
                 self.take_up(number, view.me(), now);
             }
@@ -162,7 +162,7 @@ impl Inviter {
 
     fn look_at(&mut self, relays: &Relays, number: u64, now: Instant, mail: &mut Mail) {
         let Some(case) = self.cases.get_mut(&number) else { return };
-        if let Some(at) = case.round.and_then(|round| relays.mesh.recheck_at(round)) {
+        if let Some(at) = case.round.and_then(|round| relays.mesh.transport().recheck_at(round)) {
             self.agenda.insert(number, at);
             return;
         }
@@ -212,7 +212,7 @@ fn candidates<'v>(relays: &Relays, view: &'v View, channel: &Channel, seed: Node
         let linked = BTreeSet::from_iter(relays.guests.lock().nodes_of(channel.number()));
         nodes.retain(|member| !linked.contains(&(member.peer.id, member.peer.generation)));
         nodes.sort_by_cached_key(|it| {
-            let is_far = !relays.mesh.distance(it.peer.id).is_zero();
+            let is_far = !relays.mesh.transport().distance(it.peer.id).is_zero();
             (is_far, proximity(relays, it), it.peer.id != view.me(), rank(seed, it.peer.id))
         });
     }
@@ -227,7 +227,7 @@ fn proximity(relays: &Relays, member: &Member) -> u8 {
 
 /// Give each served topic that has no channel the first one with consumers. It would otherwise invite nobody.
 fn adopt_first_channels(relays: &Relays, view: &View) {
-    for topic in relays.broker.failover_topics().filter(|topic| topic.channels().is_empty()) {
+    for topic in relays.broker.failovers().topics().filter(|topic| topic.channels().is_empty()) {
         let is_consumed = |channel: &bruit_wire::ChannelName| {
             !view.consumers(topic.name().as_str(), channel.as_str()).is_empty()
                 || relays.feeds.lock().has(&(topic.name().clone(), channel.clone()))
@@ -255,8 +255,8 @@ impl Mail {
             }
             let (mesh, weak) = (relays.mesh.clone(), Arc::downgrade(relays));
             relays.env.background.spawn(Box::pin(async move {
-                let Err(error) = mesh.invite(&peer, &invitations).await else { return };
-                tracing::debug!("cannot invite node {} to open links: {error}", mesh.label(node));
+                let Err(error) = mesh.transport().invite(&peer, &invitations).await else { return };
+                tracing::debug!("cannot invite node {} to open links: {error}", mesh.members().label(node));
                 // The mesh delays the next invitation of this node.
                 if let Some(relays) = weak.upgrade() {
                     numbers.into_iter().for_each(|number| relays.invite_again(number, node));

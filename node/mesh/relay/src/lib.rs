@@ -142,7 +142,7 @@ impl Relays {
         // The relays keep the mesh alive, so the mesh must not keep them alive: a node that has ended releases its
         // sockets.
         let (serving, exiting) = (Arc::downgrade(&relays), exit.clone());
-        relays.mesh.serve_bulk(
+        relays.mesh.transport().serve_bulk(
             Purpose::Relay,
             Arc::new(move |from, stream| {
                 // A node that stops stays in the mesh for a moment, and takes no more consumers.
@@ -151,13 +151,13 @@ impl Relays {
                 let spawn = Arc::clone(&relays.env.spawn);
                 spawn.spawn(Box::pin(async move {
                     if let Err(error) = owner::serve(&relays, from, stream).await {
-                        tracing::debug!("a link of {} has ended: {error}", relays.mesh.label(from));
+                        tracing::debug!("a link of {} has ended: {error}", relays.mesh.members().label(from));
                     }
                 }));
             }),
         );
         let invited = Arc::downgrade(&relays);
-        relays.mesh.accept_invitations(move |from, invitations| {
+        relays.mesh.transport().accept_invitations(move |from, invitations| {
             if let Some(relays) = Weak::upgrade(&invited) {
                 relays.accept(from, invitations);
             }
@@ -167,12 +167,13 @@ impl Relays {
         relays
     }
 
-    /// Wait until all links have detached their deliveries and ended, once the broker [hands over](Broker::set_handing_over). Return
+    /// Wait until all links have detached their deliveries and ended, once the broker [hands over](bruit_broker::Leases::set_handing_over). Return
     /// how many have not done so in time.
     pub async fn close_links(&self) -> usize {
-        debug_assert!(self.broker.is_handing_over(), "or new links would open");
+        debug_assert!(self.broker.leases().is_handing_over(), "or new links would open");
         self.woken.notify_one();
-        let mut overdue = std::pin::pin!(closing_timeout(self, self.mesh.patience_with_all(CLOSING)));
+        let mut overdue =
+            std::pin::pin!(closing_timeout(self, self.mesh.transport().patience_with_all(CLOSING)));
         loop {
             let guests = self.guests.lock().count();
             let open =
@@ -240,7 +241,7 @@ impl Relays {
     /// Tell the links in both directions how far their other ends are by now.
     fn follow_distances(&self) {
         let mut known = BTreeMap::new();
-        let mut distance = |node| *known.entry(node).or_insert_with(|| self.mesh.distance(node));
+        let mut distance = |node| *known.entry(node).or_insert_with(|| self.mesh.transport().distance(node));
         for (feed, key, attempt) in self.feeds.lock().links() {
             feed.set_distance(key, distance(attempt.origin.at.id));
         }

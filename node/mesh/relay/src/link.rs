@@ -115,14 +115,14 @@ pub(super) async fn run(
         Err(error) => return Ended::Lost(error),
     };
     feed.open(link, FarEnd { owner: origin.owner, tag }, Arc::clone(&stop.signal));
-    feed.set_distance(link, relays.mesh.distance(origin.at.id));
+    feed.set_distance(link, relays.mesh.transport().distance(origin.at.id));
     stood();
     // The next link has the same key only if it leads to the owner or its first replica. A node has none to itself as an owner,
     // and none to others if relaying is off.
     let has_successor = link == origin.owner && link != relays.mesh.node_id() && relays.opens_links;
     let overdue = async {
         stop.asked().await;
-        Err(closing_timeout(relays, relays.mesh.patience(origin.at.id, CLOSING)).await)
+        Err(closing_timeout(relays, relays.mesh.transport().patience(origin.at.id, CLOSING)).await)
     };
     let outcome = select! {
         biased;
@@ -171,7 +171,8 @@ pub(super) async fn closing_timeout(relays: &Relays, patience: Patience) -> io::
 type Opened = (SendHalf, RecvHalf, u16, BytesMut);
 
 async fn open(relays: &Relays, feed: &Feed, origin: &Origin) -> io::Result<Option<Opened>> {
-    let BulkStream { mut send, mut recv, .. } = relays.mesh.open_bulk(&origin.at, Purpose::Relay).await?;
+    let BulkStream { mut send, mut recv, .. } =
+        relays.mesh.transport().open_bulk(&origin.at, Purpose::Relay).await?;
     let open = Open {
         generation: relays.generation(),
         topic: origin.name_of(&feed.topic),
@@ -185,7 +186,7 @@ async fn open(relays: &Relays, feed: &Feed, origin: &Origin) -> io::Result<Optio
     if let Some(history) = history {
         open.extend(messages::end_of_open(&history.lock().resuming(origin.owner, Instant::now())));
     }
-    let patience = relays.mesh.patience(origin.at.id, STEP);
+    let patience = relays.mesh.transport().patience(origin.at.id, STEP);
     patience.wait_for(send.write([&(open.len() as u32).to_le_bytes(), &open[..]].concat())).await??;
     let mut input = BytesMut::new();
     let answer = async {
@@ -278,8 +279,12 @@ async fn speak(
         if stop.is_asked() && !std::mem::replace(&mut is_closing, true) {
             note_end(feed, origin);
             // NSQ's consumers go with a node that stops, and get no further link from one that leaves the mesh.
-            feed.begin_closing(clock.node_ms(), link, has_successor && !relays.broker.is_handing_over());
-            if feed.history.is_some() && feed.is_idle() && !relays.broker.is_handing_over() {
+            feed.begin_closing(
+                clock.node_ms(),
+                link,
+                has_successor && !relays.broker.leases().is_handing_over(),
+            );
+            if feed.history.is_some() && feed.is_idle() && !relays.broker.leases().is_handing_over() {
                 send.write(messages::bytes_of(Ask::Goodbye)).await?;
             }
         }

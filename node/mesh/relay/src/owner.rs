@@ -97,11 +97,12 @@ struct Host<'a> {
 /// The link broke, or the peer sent something invalid.
 pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> io::Result<()> {
     let BulkStream { mut send, mut recv, .. } = stream;
-    let (open, resuming) = relays.mesh.patience(from, STEP).wait_for(read_open(&mut recv)).await??;
+    let (open, resuming) =
+        relays.mesh.transport().patience(from, STEP).wait_for(read_open(&mut recv)).await??;
     let opened_at = Instant::now();
     // The link may bring answers for deliveries that a replica has made, and has yet to tell this node of.
     let until = Instant::now() + HELD_BACK_MAX;
-    while relays.broker.holds_back() && Instant::now() < until {
+    while relays.broker.leases().holds_back() && Instant::now() < until {
         sleep(LOOK_EVERY).await;
     }
     let topic = relays.broker.topic_here(&open.topic);
@@ -109,7 +110,7 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> 
     if let Some((topic, Resuming { consumed, listening })) = topic.as_ref().zip(resuming) {
         let since = first_heard(topic, listening.saturating_add(opened_at.elapsed())).await;
         let first = first_wanted(topic, &consumed, &mut send, &mut recv);
-        let first = relays.mesh.patience(from, 3 * STEP).wait_for(first).await??;
+        let first = relays.mesh.transport().patience(from, 3 * STEP).wait_for(first).await??;
         resumption = Some(Resumption { first, consumed, since });
     }
 
@@ -134,7 +135,9 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> 
         };
         // The peer wants no more messages. Its last answers may still be on their way.
         match spoken {
-            Err(_) => relays.mesh.patience(from, GRACE_PERIOD).wait_for(hearing).await.unwrap_or(Ok(())),
+            Err(_) => {
+                relays.mesh.transport().patience(from, GRACE_PERIOD).wait_for(hearing).await.unwrap_or(Ok(()))
+            }
             Ok(()) => Ok(()),
         }
     };
@@ -172,7 +175,7 @@ impl Resumption {
         // What the channel has missed before its first link is not this peer's concern.
         let is_new = self.consumed.first_wanted().is_none();
         let missed = topic.channel(name.as_str()).filter(|_| is_new).map_or(0, |channel| channel.missed());
-        let channel = topic.resume_channel(name, self.first, &self.consumed, self.since).ok()?;
+        let channel = topic.broadcasts().resume_channel(name, self.first, &self.consumed, self.since).ok()?;
         Some((channel, Some(Reports::beyond(missed))))
     }
 }
@@ -190,7 +193,7 @@ impl<'a> Host<'a> {
         let name = ChannelName::new(&open.channel).ok()?;
         let (kind, most) = (Kind::of(topic.name(), &name), relays.limits.max_links);
         if !relays.guests.lock().has_room(kind, most) {
-            if relays.mesh.note_refusal(MeshLimit::Guests) {
+            if relays.mesh.transport().note_refusal(MeshLimit::Guests) {
                 tracing::warn!(
                     "there are {most} links from other nodes: more are refused {}",
                     kind.until_room()
@@ -200,7 +203,7 @@ impl<'a> Host<'a> {
         }
         let (channel, reports) = match resumption.filter(|_| name.is_ephemeral()) {
             // A node that stops would be left with a channel that no link deletes.
-            Some(_) if relays.broker.is_handing_over() => return None,
+            Some(_) if relays.broker.leases().is_handing_over() => return None,
             Some(resumption) => resumption.begin(&topic, &name)?,
             None => {
                 let mesh_knows = || relays.mesh.view().knows_channel(topic.name().as_str(), &open.channel);
@@ -214,10 +217,10 @@ impl<'a> Host<'a> {
         let view = relays.mesh.view();
         let address =
             view.member(from).map_or_else(|| from.to_string(), |member| member.peer.mesh().to_string());
-        let client = relays.broker.connect(address, open.host.clone(), relays.wall_now());
+        let client = relays.broker.connections().connect(address, open.host.clone(), relays.wall_now());
         client.stands_for("relay", &open.host, &open.region, &open.zone);
         client.locate(&relays.place, &open.region, &open.zone, true);
-        let distance = relays.mesh.distance(from);
+        let distance = relays.mesh.transport().distance(from);
         let round_trip = view.member(from).and_then(|member| member.rtt).unwrap_or(distance);
         client.set_patience(u32::try_from(millis(PATIENCE + 2 * round_trip)).unwrap_or(u32::MAX));
         match channel.subscribe(&client) {
@@ -234,7 +237,7 @@ impl<'a> Host<'a> {
                 Some(Self { relays, visit, account: Mutex::default() })
             }
             Err(SubscribeError::Deleted | SubscribeError::TooManyConsumers) => {
-                relays.broker.disconnect(&client);
+                relays.broker.connections().disconnect(&client);
                 None
             }
         }
@@ -244,10 +247,10 @@ impl<'a> Host<'a> {
         let Visit { topic, channel, client, .. } = &*self.visit;
         self.relays.guests.lock().remove(&self.visit);
         if self.visit.reports.is_some() && !self.account.lock().has_said_goodbye && !self.is_deleted() {
-            topic.await_link(channel.name());
+            topic.broadcasts().await_link(channel.name());
         }
         self.relays.broker.leave(topic, channel, client);
-        self.relays.broker.disconnect(client);
+        self.relays.broker.connections().disconnect(client);
         self.relays.invite_again(channel.number(), node);
     }
 
@@ -287,7 +290,7 @@ impl<'a> Host<'a> {
     /// Have the requests so far confirmed if the peer has asked for that, but only once a crash would not undo them.
     async fn confirm(&self) {
         let Some(serial) = self.account.lock().unwritten else { return };
-        self.relays.broker.write_answers(self.visit.topic.name(), self.visit.channel.name()).await;
+        self.relays.broker.leases().write_answers(self.visit.topic.name(), self.visit.channel.name()).await;
         let mut account = self.account.lock();
         (account.unwritten, account.confirms) = (None, Some(serial));
     }

@@ -328,7 +328,7 @@ impl Relays {
 
     /// Open missing links and end unwanted ones. `shown` counts the views up to this one. Return when to look again.
     pub(super) fn reconcile(self: &Arc<Self>, view: &View, shown: u64) -> Option<Instant> {
-        let (now, hands_over) = (Instant::now(), self.broker.is_handing_over());
+        let (now, hands_over) = (Instant::now(), self.broker.leases().is_handing_over());
         let mut feeds = self.feeds.lock();
         let is_review = feeds.review_at.is_none_or(|at| at <= now);
         if is_review {
@@ -378,7 +378,7 @@ impl Relays {
         let interest = self.new_interest(feeds, view, is_review);
         drop(locked);
         if let Some(interest) = interest {
-            self.mesh.announce_interest(interest);
+            self.mesh.transport().announce_interest(interest);
         }
         next
     }
@@ -389,7 +389,7 @@ impl Relays {
             feeds.make_room(missing[Kind::Durable], now);
         }
         if let Some(kind) = [Kind::Durable, Kind::Ephemeral].into_iter().find(|kind| missing[*kind] > 0)
-            && self.mesh.note_refusal(MeshLimit::Links)
+            && self.mesh.transport().note_refusal(MeshLimit::Links)
         {
             let (most, missing, until) = (self.limits.max_links, missing[kind], kind.until_room());
             tracing::warn!("there are {most} links to other nodes: {missing} more wait {until}");
@@ -404,7 +404,7 @@ impl Relays {
                 &feed.topic,
                 &feed.channel,
                 count,
-                format_args!("node {} has gone with them", self.mesh.label(owner)),
+                format_args!("node {} has gone with them", self.mesh.members().label(owner)),
             );
         }
     }
@@ -455,7 +455,7 @@ impl Relays {
                 (attempt.state, attempt.backoff)
             });
             if let Some((LinkState::Waiting(Some(delay)), _)) = known
-                && let Some(at) = self.mesh.recheck_at(delay)
+                && let Some(at) = self.mesh.transport().recheck_at(delay)
             {
                 fed.look_by(at);
                 is_settled = false;
@@ -491,7 +491,7 @@ impl Relays {
         let (relays, origin, stop) = (Arc::clone(self), attempt.origin, Arc::clone(&attempt.stop));
         // Run the link on the consumers' thread.
         self.env.spawn.spawn(Box::pin(async move {
-            let to = || relays.mesh.label(origin.at.id);
+            let to = || relays.mesh.members().label(origin.at.id);
             let stood = || {
                 tracing::debug!("the link to {} for {}/{} is open", to(), name.0, name.1);
                 relays.change(&name, |fed| {
@@ -513,7 +513,8 @@ impl Relays {
                 }
                 if let Some(attempt) = fed.links.get_mut(&key) {
                     // Only a failure has to wait. An invitation may be here already.
-                    let delay = (!stop.is_idle()).then(|| relays.mesh.retry_delay(attempt.backoff));
+                    let delay =
+                        (!stop.is_idle()).then(|| relays.mesh.transport().retry_delay(attempt.backoff));
                     attempt.state = LinkState::Waiting(delay);
                     attempt.backoff = BACKOFF.after(attempt.backoff);
                 }

@@ -129,15 +129,15 @@ impl Relays {
         let (me, now) = (self.mesh.node_id(), Instant::now());
         let consumed = history.consumed(me);
         if let Some(first) = consumed.first_wanted() {
-            return topic.resume_channel(name, first, &consumed, u64::MAX);
+            return topic.broadcasts().resume_channel(name, first, &consumed, u64::MAX);
         }
 
         // The worker comes from a node that had no link to this one. Finding a time takes reads.
         let channel = topic.channel_or_create(name)?;
         let (topic, extended, age) = (Arc::clone(topic), Arc::clone(&channel), history.age(now));
         self.env.spawn.spawn(Box::pin(async move {
-            let first = topic.first_younger_than(age + now.elapsed()).await;
-            topic.extend_resumed(&extended, first, &consumed);
+            let first = topic.positions().first_younger_than(age + now.elapsed()).await;
+            topic.broadcasts().extend_resumed(&extended, first, &consumed);
         }));
         Ok(channel)
     }
@@ -170,7 +170,7 @@ impl Subscription {
     /// Take the consumer off its channel. Messages that it had in flight are delivered again at once.
     pub fn leave(&self) {
         if let Some(feed) = &self.feed {
-            if self.relays.broker.is_handing_over() {
+            if self.relays.broker.leases().is_handing_over() {
                 feed.leave_to_closing(&self.client);
             }
             self.relays.leave(feed, &self.client);
@@ -323,7 +323,7 @@ impl Subscription {
     pub fn greatest_distance(&self) -> Duration {
         let mesh = &self.relays.mesh;
         let origins = self.relays.owners(&mesh.view(), self.topic.name());
-        origins.values().map(|origin| mesh.distance(origin.at.id)).max().unwrap_or_default()
+        origins.values().map(|origin| mesh.transport().distance(origin.at.id)).max().unwrap_or_default()
     }
 
     /// Whether the channel has the policy `rate`.

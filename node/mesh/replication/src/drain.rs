@@ -49,7 +49,7 @@ pub async fn leave(env: &Env, dir: &Path, mesh: &MeshHandle) {
     if let Err(error) = noted.await {
         tracing::warn!("cannot note in {} that the node has retired: {error}", dir.display());
     }
-    mesh.retire();
+    mesh.members().retire();
 }
 
 /// Go on with a drain that began before the node restarted. Call this before clients are served.
@@ -58,10 +58,13 @@ pub async fn leave(env: &Env, dir: &Path, mesh: &MeshHandle) {
 /// The data directory cannot be read.
 pub async fn resume(env: &Env, dir: &Path, broker: &Broker, mesh: &MeshHandle) -> io::Result<()> {
     if env.disk.read_small(dir, DRAINING, 1).await?.is_some() {
-        broker.set_draining(true);
-        mesh.set_draining(true);
-        let state =
-            if mesh.has_left() { "has retired and stays out of the mesh" } else { "is still being drained" };
+        broker.intake().set_draining(true);
+        mesh.status().set_draining(true);
+        let state = if mesh.members().has_left() {
+            "has retired and stays out of the mesh"
+        } else {
+            "is still being drained"
+        };
         tracing::warn!("this node {state}: it refuses publishes until `bruit drain --cancel`");
     }
     Ok(())
@@ -75,10 +78,10 @@ pub async fn begin(env: &Env, dir: &Path, broker: &Broker, mesh: &MeshHandle) ->
     if !has_retired(env, dir).await? {
         env.disk.replace_small(dir, DRAINING, b"bruit drain\n").await?;
     }
-    broker.set_draining(true);
-    mesh.set_draining(true);
+    broker.intake().set_draining(true);
+    mesh.status().set_draining(true);
     flush(broker).await;
-    mesh.note_log_ends(broker.topics().collect()).await;
+    mesh.notes().note_log_ends(broker.topics().collect()).await;
     tracing::info!("draining: publishes are refused");
     Ok(())
 }
@@ -143,7 +146,7 @@ impl Retiring {
             let turn = self.replication.drain_turn().await;
             let handover = self.replication.handover().await;
             let is_done = handover.left == 0 || has_retired(&self.env, dir).await.unwrap_or(false);
-            if is_done && self.broker.is_draining() {
+            if is_done && self.broker.intake().is_draining() {
                 let _leaving = self.replication.prepare_to_leave(Then::Stops).await;
                 // That may have taken long enough for a replica to go.
                 if handover.left == 0 && !self.replication.handover().await.is_safe {
@@ -160,7 +163,7 @@ impl Retiring {
             } else if said.is_none_or(|at| at.elapsed() >= SAY) {
                 said = Some(Instant::now());
                 tracing::info!("draining: {handover}");
-                if self.mesh.is_alone() {
+                if self.mesh.members().is_alone() {
                     tracing::info!(
                         "no other node is in reach to take over. If the process is ended now, its messages wait on this disk"
                     );
@@ -202,10 +205,10 @@ pub async fn cancel(env: &Env, dir: &Path, broker: &Broker, mesh: &MeshHandle) -
     let had_retired = has_retired(env, dir).await?;
     forget(env, dir).await?;
     if had_retired {
-        mesh.rejoin();
+        mesh.members().rejoin();
     }
-    broker.set_draining(false);
-    mesh.set_draining(false);
+    broker.intake().set_draining(false);
+    mesh.status().set_draining(false);
     tracing::info!("publishes are taken again");
     Ok(())
 }

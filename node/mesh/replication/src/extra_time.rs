@@ -43,7 +43,7 @@ impl Replication {
     /// What an overload adds. A stand-in is sought later then, so publishers have to wait longer too, or more of them would get
     /// their `OK` on one disk.
     pub(super) fn time_for_overload(&self) -> Duration {
-        self.mesh.extra_time().min(OVERLOAD_MAX)
+        self.mesh.transport().extra_time().min(OVERLOAD_MAX)
     }
 
     pub(super) fn extra_time(&self) -> Duration {
@@ -57,7 +57,7 @@ impl Replication {
         step: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
         let limit = usually + *self.time_to_describe.lock();
-        self.mesh.within(limit, step).await?
+        self.mesh.transport().within(limit, step).await?
     }
 }
 

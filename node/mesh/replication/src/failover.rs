@@ -20,7 +20,7 @@ const STEP: Duration = Duration::from_millis(10);
 impl Replication {
     /// Ask an absent owner's host whether the process is dead.
     pub(super) async fn probe(self: Arc<Self>, owner: NodeId) {
-        if self.mesh.is_process_dead(owner).await {
+        if self.mesh.members().is_process_dead(owner).await {
             self.state.lock().control.probed(owner);
             self.woken.notify_one();
         }
@@ -29,15 +29,15 @@ impl Replication {
     /// The most valuable thing that is stored here of an owner.
     pub(super) fn left_of(&self, owner: NodeId) -> Left {
         let mut left = Left::NoCopies;
-        for key in self.broker.replicas_of(owner.bits()) {
-            if self.broker.replica_unfinished(&key) > 0 {
+        for key in self.broker.replicas().keys_of(owner.bits()) {
+            if self.broker.replicas().unfinished(&key) > 0 {
                 return Left::Backlog;
             }
-            left = left.max(match self.broker.replica_messages(&key) {
+            left = left.max(match self.broker.replicas().messages(&key) {
                 0 => Left::Nothing,
                 _ if self.broker.is_reserved(key.name().as_str()) => Left::Events,
                 // Kept only for nodes that have yet to join. As at their owner, one disk will do.
-                _ if !self.broker.copies_history(&key) => Left::Events,
+                _ if !self.broker.late_news().copies_history(&key) => Left::Events,
                 _ => Left::History,
             });
         }
@@ -47,9 +47,11 @@ impl Replication {
     /// Whether messages of an owner are stored here under the policy `keep`.
     pub(super) fn has_history_of(&self, owner: NodeId) -> bool {
         let (broker, policies) = (&self.broker, self.broker.policies());
-        broker.replicas_of(owner.bits()).any(|key| {
+        broker.replicas().keys_of(owner.bits()).any(|key| {
             let name = key.name().as_str();
-            !broker.is_reserved(name) && policies.history(name).is_some() && broker.replica_messages(&key) > 0
+            !broker.is_reserved(name)
+                && policies.history(name).is_some()
+                && broker.replicas().messages(&key) > 0
         })
     }
 
@@ -57,17 +59,17 @@ impl Replication {
     pub(super) async fn take_over(self: Arc<Self>, owner: NodeId) {
         // The last stream may have staged a release. Topics that are served must not lose their copies.
         drop(self.broker.settled(self.broker.barrier()).await);
-        self.broker.note_future_stamps(owner.bits()).await;
+        self.broker.replicas().note_future_stamps(owner.bits()).await;
         let view = self.apply_removals(owner, &mut Vec::new()).await;
         let mut state = self.state.lock();
         if state.control.take_over(owner) {
-            self.broker.hold_back(state.control.holds_back());
+            self.broker.failovers().hold_back(state.control.holds_back());
             let topics = self.serve(owner, &view);
             // The events of a retired node are no news.
             if topics > 0 && self.left_of(owner) > Left::Events {
                 tracing::warn!(
                     "{} is away: this node serves its messages, in {topics} topics",
-                    self.mesh.label(owner)
+                    self.mesh.members().label(owner)
                 );
             }
         }
@@ -77,14 +79,15 @@ impl Replication {
 
     /// Serve those topics of an owner that are not served yet. Return how many they are.
     fn serve(&self, owner: NodeId, view: &View) -> usize {
-        let topics = self.broker.take_over(
+        let topics = self.broker.failovers().take_over(
             owner.bits(),
             |topic, channel| self.is_gone_by_time(view, topic, channel),
             |topic| view.lasting_channels(topic),
-            |copy| self.mesh.catch_up_copy(copy),
+            |copy| self.mesh.names().catch_up_copy(copy),
         );
         if topics > 0 {
             self.broker
+                .failovers()
                 .restore_served_channels(owner.bits(), |topic, channel| view.is_unheard_of(topic, channel));
         }
         topics
@@ -97,7 +100,7 @@ impl Replication {
         let retains_more = |key: TopicKey| {
             now.history(key.name().as_str()).is_some() && before.history(key.name().as_str()).is_none()
         };
-        self.serve(owner, view) > 0 || self.broker.replicas_of(owner.bits()).any(retains_more)
+        self.serve(owner, view) > 0 || self.broker.replicas().keys_of(owner.bits()).any(retains_more)
     }
 
     /// Make the served topics of an owner anew from its copies, if messages were fetched into those.
@@ -114,7 +117,7 @@ impl Replication {
 
         // What was finished here, or learnt from others, has to reach the copies first.
         drop(self.broker.settled(self.broker.barrier()).await);
-        self.broker.note_future_stamps(owner.bits()).await;
+        self.broker.replicas().note_future_stamps(owner.bits()).await;
         if self.state.lock().control.silent_since(owner).is_none() {
             return;
         }
@@ -122,7 +125,7 @@ impl Replication {
         let view = self.apply_removals(owner, &mut Vec::new()).await;
         if self.state.lock().control.take_unloaded(owner) {
             // Messages in flight are delivered again.
-            self.broker.step_down(owner.bits());
+            self.broker.failovers().step_down(owner.bits());
             self.serve(owner, &view);
             self.woken.notify_one();
         }
@@ -141,16 +144,16 @@ impl Ending<'_> {
     /// it over too. Links get a moment to detach what their consumers have.
     pub(super) async fn yield_to(self, server: NodeId) {
         let (broker, owner) = (&self.replication.broker, self.owner);
-        if broker.served_for(owner.bits()).next().is_none() {
+        if broker.failovers().served_for(owner.bits()).next().is_none() {
             return;
         }
         let until = Instant::now() + LAST_ANSWERS;
-        while broker.halt(owner.bits()) > 0 && Instant::now() < until {
+        while broker.failovers().halt(owner.bits()) > 0 && Instant::now() < until {
             sleep(STEP).await;
         }
         // What consumers have finished is written, and noted in the copies.
         drop(broker.settled(broker.barrier()).await);
-        let [server, owner] = [server, owner].map(|node| self.replication.mesh.label(node));
+        let [server, owner] = [server, owner].map(|node| self.replication.mesh.members().label(node));
         tracing::info!("{server} serves the messages of {owner} now");
     }
 }
@@ -158,9 +161,9 @@ impl Ending<'_> {
 impl Drop for Ending<'_> {
     fn drop(&mut self) {
         if !self.replication.state.lock().control.is_served(self.owner) {
-            self.replication.broker.step_down(self.owner.bits());
+            self.replication.broker.failovers().step_down(self.owner.bits());
         } else {
-            self.replication.broker.serve_on(self.owner.bits());
+            self.replication.broker.failovers().serve_on(self.owner.bits());
         }
     }
 }

@@ -141,11 +141,11 @@ impl Replication {
 
     /// Wait for running jobs, and hand the leases of all others over. Keep the result until the node has left the mesh.
     pub async fn prepare_to_leave(&self, then: Then) -> Option<Leaving> {
-        if self.broker.is_draining() && !self.mesh.has_left() {
-            self.mesh.note_copies_finished(self.finished_without_heir()).await;
-            self.mesh.have_others_save().await;
+        if self.broker.intake().is_draining() && !self.mesh.members().has_left() {
+            self.mesh.notes().note_copies_finished(self.finished_without_heir()).await;
+            self.mesh.notes().have_others_save().await;
         }
-        Some(self.prepare_leaving.get().filter(|_| !self.mesh.has_left())?(then).await)
+        Some(self.prepare_leaving.get().filter(|_| !self.mesh.members().has_left())?(then).await)
     }
 
     /// The absent members of which nothing is left here, while no node can take the record of that.
@@ -162,12 +162,12 @@ impl Replication {
     /// Find out what is still to be handed over. Looks at every topic.
     #[bruit_env::compiled_once]
     pub async fn handover(self: &Arc<Self>) -> Handover {
-        if self.broker.is_draining() && !self.mesh.has_left() {
-            self.mesh.note_skipped().await;
+        if self.broker.intake().is_draining() && !self.mesh.members().has_left() {
+            self.mesh.notes().note_skipped().await;
         }
-        let is_draining = self.broker.is_draining();
-        if is_draining && !self.mesh.has_left() && self.mesh.has_unshared_changes() {
-            self.mesh.exchange_catalogues().await;
+        let is_draining = self.broker.intake().is_draining();
+        if is_draining && !self.mesh.members().has_left() && self.mesh.members().has_unshared_changes() {
+            self.mesh.members().exchange_catalogues().await;
         }
         // The drain or a policy may be news, and then the comparisons so far do not count. So whatever reads the policies to
         // wait for less does it before the step.
@@ -191,11 +191,11 @@ impl Replication {
             awaited.backlog = awaited.backlog.max(owed.messages()).max(1);
             awaited.reason = Some(owed.duty.awaited());
         }
-        for owner in self.broker.replica_owners().into_iter().map(NodeId::new) {
+        for owner in self.broker.replicas().owners().into_iter().map(NodeId::new) {
             self.await_copies(owner, own.complete > 0, &mut awaited);
         }
 
-        let unreadable = self.broker.unreadable_messages();
+        let unreadable = self.broker.repairs().unreadable_messages();
         if unreadable > 0 {
             awaited.backlog += unreadable;
             awaited.reason =
@@ -247,12 +247,13 @@ impl Replication {
                 awaited.topics.extend((count > 0).then(|| (topic.name().to_string(), count)));
             }
             if safety.is_sending_history() {
-                awaited.events += self.broker.owed_to_unheard(&topic).await.count();
+                awaited.events += self.broker.late_news().owed_to_unheard(&topic).await.count();
             }
             if topic.is_reserved() {
-                awaited.events += if safety.is_sending_history() { topic.history().await.count() } else { 0 };
+                awaited.events +=
+                    if safety.is_sending_history() { topic.history().finished().await.count() } else { 0 };
             } else if !(safety.has_everything() && topic.is_replicated()) {
-                awaited.history += topic.history().await.count();
+                awaited.history += topic.history().finished().await.count();
             }
         }
     }
@@ -272,7 +273,12 @@ impl Replication {
     /// Read the messages of these owners back, because the other end of a stream retires. Damage ends that stream.
     pub(super) async fn read_back(self: &Arc<Self>, owners: &[NodeId]) {
         for owner in owners {
-            while !self.broker.read_back((*owner != self.mesh.node_id()).then_some(owner.bits())).await {
+            while !self
+                .broker
+                .repairs()
+                .read_back((*owner != self.mesh.node_id()).then_some(owner.bits()))
+                .await
+            {
                 // After damage, the step ends the stream, and the next one brings what is missing.
                 self.step();
                 sleep(READ_AGAIN).await;
@@ -309,10 +315,10 @@ impl Replication {
 
     async fn needed_of_own(&self) -> Needed {
         // First the backlog: a message that is finished in between then counts twice, instead of not at all.
-        let mut needed = Needed { unfinished: self.broker.unfinished_replicated(), history: 0 };
+        let mut needed = Needed { unfinished: self.broker.outgoing().unfinished(), history: 0 };
         for topic in self.broker.topics() {
             if topic.is_replicated() && !topic.is_reserved() {
-                needed.history += topic.history().await.count();
+                needed.history += topic.history().finished().await.count();
             }
         }
         needed
@@ -320,11 +326,11 @@ impl Replication {
 
     fn needed_of_copies(&self, owner: NodeId) -> Needed {
         let mut needed = Needed::default();
-        for key in self.broker.replicas_of(owner.bits()) {
-            let unfinished = self.broker.replica_unfinished(&key);
+        for key in self.broker.replicas().keys_of(owner.bits()) {
+            let unfinished = self.broker.replicas().unfinished(&key);
             needed.unfinished += unfinished;
             if self.has_users_history(key.name().as_str()) {
-                needed.history += self.broker.replica_messages(&key).saturating_sub(unfinished);
+                needed.history += self.broker.replicas().messages(&key).saturating_sub(unfinished);
             }
         }
         needed
@@ -357,9 +363,9 @@ impl Replication {
         // Another node with copies may have messages that this one lacks, or serve them itself. The two have to merge first.
         let safety = served.clone().filter(|safety| !safety.has_rivals).unwrap_or_default();
 
-        for key in self.broker.replicas_of(owner.bits()) {
+        for key in self.broker.replicas().keys_of(owner.bits()) {
             let (unfinished, messages) =
-                (self.broker.replica_unfinished(&key), self.broker.replica_messages(&key));
+                (self.broker.replicas().unfinished(&key), self.broker.replicas().messages(&key));
             if !safety.has_backlog() {
                 awaited.backlog += unfinished;
             }

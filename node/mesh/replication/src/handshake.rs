@@ -55,7 +55,7 @@ impl Replication {
             self.fetch(task, frames, &greeting).await?;
             for (key, theirs) in &greeting.topics {
                 if let Some(topic) = self.broker.topic(key.as_str()) {
-                    self.broker.close_finished_gaps(&topic, theirs);
+                    self.broker.repairs().close_finished_gaps(&topic, theirs);
                 }
             }
         }
@@ -93,7 +93,7 @@ impl Replication {
         }
         for chunk in &chunks {
             for (key, theirs) in Description::parse(chunk) {
-                self.broker.pass_change(theirs.last_change);
+                self.broker.outgoing().pass_change(theirs.last_change);
                 if key.owner() == Some(task.route.owner.bits()) {
                     greeting.topics.insert(self.local_key(key), theirs);
                 }
@@ -101,7 +101,7 @@ impl Replication {
             yield_after(chunk).await;
         }
         for (key, theirs) in &mut greeting.topics {
-            if self.broker.is_in_doubt(key) || (!key.is_replica() && theirs.names_replays()) {
+            if self.broker.replicas().is_in_doubt(key) || (!key.is_replica() && theirs.names_replays()) {
                 self.note_removals(key.name(), theirs);
             }
         }
@@ -121,7 +121,7 @@ impl Replication {
         }
         for chunk in &chunks {
             yield_after(chunk).await;
-            let Some(news) = self.broker.replica_news(chunk, is_wanted) else { continue };
+            let Some(news) = self.broker.replicas().news(chunk, is_wanted) else { continue };
             check(&news, &[task.route.owner], &BTreeSet::new()).map_err(io::Error::other)?;
             let replayed = BTreeSet::from_iter(Broker::owners_with_new_replays(&news).map(NodeId::new));
             greeting.has_new_replays |= !replayed.is_empty();
@@ -137,9 +137,9 @@ impl Replication {
 
     /// Keep a replica that has been away from bringing back what users have removed meanwhile.
     fn note_removals(&self, topic: &TopicName, theirs: &mut Description) {
-        theirs.note_deleted(self.mesh.removed(&Name::topic(topic.clone())));
+        theirs.note_deleted(self.mesh.names().removed(&Name::topic(topic.clone())));
         for channel in Vec::from_iter(theirs.channels.keys().cloned()) {
-            let removed = self.mesh.removed(&Name::channel(topic.clone(), channel.clone()));
+            let removed = self.mesh.names().removed(&Name::channel(topic.clone(), channel.clone()));
             theirs.note_removed(channel, removed);
         }
     }
@@ -150,7 +150,7 @@ impl Replication {
             let Some(topic) = self.broker.topic_here(key.as_str()) else { continue };
             let is_deleted =
                 |channel: &ChannelName| view.channel_was_deleted(key.name().as_str(), channel.as_str());
-            self.broker.merge(&topic, theirs, is_deleted).await?;
+            self.broker.outgoing().merge(&topic, theirs, is_deleted).await?;
         }
         Ok(())
     }
@@ -160,7 +160,7 @@ impl Replication {
         let mut inventory = Inventory::default();
         for (key, theirs) in &mut greeting.topics {
             let missing = match key.is_replica() {
-                true => self.broker.missing_from_replica(key, theirs).await,
+                true => self.broker.repairs().missing_from_replica(key, theirs).await,
                 false => self.lost(key.name(), theirs).await,
             };
             if !missing.is_empty() {
@@ -179,7 +179,7 @@ impl Replication {
     /// Find the messages of a topic that this node has lost, and recreate the topic and channels that they belong in.
     async fn lost(&self, name: &TopicName, theirs: &mut Description) -> RangeSet {
         // A replica that was away still has what was deleted with the topic.
-        let deleted = self.mesh.removed(&Name::topic(name.clone()));
+        let deleted = self.mesh.names().removed(&Name::topic(name.clone()));
         theirs.present = theirs.present.difference(&deleted);
         let deleted_below =
             deleted.iter().last().map_or(0, |(_, end)| end).max(self.broker.deleted_below(name));
@@ -197,12 +197,12 @@ impl Replication {
                 return None;
             }
             if view.was_deleted(name.as_str()) {
-                self.mesh.keep_topic(name);
+                self.mesh.names().keep_topic(name);
             }
-            self.broker.topic_lost(name)
+            self.broker.repairs().topic_lost(name)
         });
         let Some(topic) = topic else { return RangeSet::default() };
-        let lost = self.broker.missing_from_topic(&topic, theirs).await;
+        let lost = self.broker.repairs().missing_from_topic(&topic, theirs).await;
         if !lost.is_empty() {
             let known = theirs
                 .channels
@@ -214,7 +214,7 @@ impl Replication {
             for channel in topic.channels().iter().map(|channel| channel.name()) {
                 theirs.note_removed(
                     channel.clone(),
-                    self.mesh.removed(&Name::channel(name.clone(), channel.clone())),
+                    self.mesh.names().removed(&Name::channel(name.clone(), channel.clone())),
                 );
             }
             tracing::info!(
@@ -234,7 +234,7 @@ impl Replication {
                 Received::Frame(_) => continue,
             };
             check(&chunk, &[task.route.owner], &BTreeSet::new()).map_err(io::Error::other)?;
-            self.broker.wait_for_room().await;
+            self.broker.intake().wait_for_room().await;
             let key = chunk.walk().next().and_then(|record| TopicKey::parse_replica(record.topic()));
             let Some(key) = key.map(|key| self.local_key(key)) else { continue };
             if let Some(owner) = key.owner() {
@@ -244,11 +244,12 @@ impl Replication {
             {
                 let deleted_ms = |channel: Option<&ChannelName>| {
                     self.mesh
+                        .names()
                         .deleted_until_ms(&Name { topic: topic.name().clone(), channel: channel.cloned() })
                         .as_wall_assuming_no_skew()
                         .0
                 };
-                tickets.insert(self.broker.restore(&topic, &chunk, theirs, deleted_ms));
+                tickets.insert(self.broker.repairs().restore(&topic, &chunk, theirs, deleted_ms));
             }
         }
     }
@@ -268,7 +269,9 @@ impl Replication {
 
     /// Journal records whose keys name their owner.
     fn store(&self, chunk: Chunk) -> Ticket {
-        self.broker.keep(ReplicaRecords { owner: 0, chunk, left_out: Arc::default() }, &Arc::default())
+        self.broker
+            .replicas()
+            .keep(ReplicaRecords { owner: 0, chunk, left_out: Arc::default() }, &Arc::default())
     }
 
     async fn settled(&self, tickets: BTreeSet<Ticket>) -> Result<(), Refused> {

@@ -128,7 +128,7 @@ impl Replication {
         exit: Exiting,
     ) -> io::Result<Arc<Self>> {
         let holders = saved::read(env, &config.data_path).await?;
-        let owners = broker.replica_owners().into_iter().map(NodeId::new);
+        let owners = broker.replicas().owners().into_iter().map(NodeId::new);
         let copies = &config.copies;
         let wishes = Wishes {
             others: copies.others(),
@@ -167,7 +167,7 @@ impl Replication {
 
         // As with relays: a node that has ended releases its sockets.
         let serving = Arc::downgrade(&replication);
-        mesh.serve_bulk(
+        mesh.transport().serve_bulk(
             Purpose::Copy,
             Arc::new(move |from, stream| {
                 let Some(replication) = serving.upgrade() else { return };
@@ -176,7 +176,7 @@ impl Replication {
                     if let Err(error) = receive::serve(&replication, from, stream).await {
                         tracing::debug!(
                             "{} copies nothing more to this node: {error}",
-                            replication.mesh.label(from)
+                            replication.mesh.members().label(from)
                         );
                     }
                 }));
@@ -184,9 +184,10 @@ impl Replication {
         );
 
         // Before any client is served.
-        mesh.set_forget_after(options.forget_after);
+        mesh.departures().set_forget_after(options.forget_after);
         replication.step();
-        env.spawn_until(&exit, mesh.clone().note_ends_of_absent_owners());
+        let noting = mesh.clone();
+        env.spawn_until(&exit, async move { noting.notes().note_ends_of_absent_owners().await });
         env.spawn_until(&exit, Arc::clone(&replication).time_replicas());
         env.spawn.spawn(Box::pin(Arc::clone(&replication).keep_time(exit.clone())));
         env.background.spawn(Box::pin(Arc::clone(&replication).run(exit)));

@@ -152,7 +152,7 @@ const fn pending_if(may_be_done: bool) -> Fate {
 impl Replication {
     /// All duties but for messages and the copies of homes. Looks at every topic.
     pub(super) async fn duties(&self, departure: Departure) -> Vec<Owed> {
-        if self.mesh.has_left() {
+        if self.mesh.members().has_left() {
             return Vec::new();
         }
         let (me, view) = (self.mesh.node_id(), self.mesh.view());
@@ -171,12 +171,16 @@ impl Replication {
             ];
             owed.extend(unheard.into_iter().filter(|it| it.messages() > 0));
         }
-        if self.mesh.has_late_routes() {
-            owed.push(Owed::new(Duty::LateRoutes, me, company, self.mesh.unrouted()));
+        if self.mesh.policies().has_late_routes() {
+            owed.push(Owed::new(Duty::LateRoutes, me, company, self.mesh.policies().unrouted()));
         }
-        owed.extend(self.mesh.has_late_drops().then(|| Owed::new(Duty::LateDrops, me, company, [])));
+        owed.extend(
+            self.mesh.policies().has_late_drops().then(|| Owed::new(Duty::LateDrops, me, company, [])),
+        );
         owed.extend((term != Fate::Safe).then(|| Owed::new(Duty::Term, me, term, [])));
-        owed.extend(self.mesh.has_unshared_changes().then(|| Owed::new(Duty::Changes, me, company, [])));
+        owed.extend(
+            self.mesh.members().has_unshared_changes().then(|| Owed::new(Duty::Changes, me, company, [])),
+        );
         owed
     }
 
@@ -184,7 +188,7 @@ impl Replication {
     pub(super) fn copies_owed(&self, control: &Control) -> Vec<Owed> {
         let (broker, me, homes) = (&self.broker, self.mesh.node_id(), self.homes(&self.mesh.view()));
         let mut owed = Vec::new();
-        for owner in [me].into_iter().chain(broker.replica_owners().into_iter().map(NodeId::new)) {
+        for owner in [me].into_iter().chain(broker.replicas().owners().into_iter().map(NodeId::new)) {
             let fate = control.fate(owner, Extent::Backlog);
             if fate != Fate::Safe {
                 let messages = Owed::new(Duty::Messages, owner, fate, self.backlog_of(owner));
@@ -202,7 +206,7 @@ impl Replication {
     /// The messages that are to have no copy.
     pub(super) fn unreplicated(&self) -> Option<Owed> {
         let topics = self.broker.topics().filter(|it| !it.is_replicated() && !it.name().is_ephemeral());
-        let counts = topics.map(|topic| (topic.name().clone(), topic.backlog_count()));
+        let counts = topics.map(|topic| (topic.name().clone(), topic.replication().backlog_count()));
         Some(Owed::new(Duty::Unreplicated, self.mesh.node_id(), Fate::Stranded, counts))
             .filter(|it| it.messages() > 0)
     }
@@ -211,18 +215,19 @@ impl Replication {
         let broker = &self.broker;
         if owner == self.mesh.node_id() {
             let topics = broker.topics().filter(|topic| topic.is_replicated());
-            return topics.map(|it| (it.name().clone(), it.backlog_count())).collect();
+            return topics.map(|it| (it.name().clone(), it.replication().backlog_count())).collect();
         }
         broker
-            .replicas_of(owner.bits())
-            .map(|it| (it.name().clone(), broker.replica_unfinished(&it)))
+            .replicas()
+            .keys_of(owner.bits())
+            .map(|it| (it.name().clone(), broker.replicas().unfinished(&it)))
             .collect()
     }
 
     /// Whether a topic has a home that a replica can follow.
     pub fn has_movable_home(&self, view: &View, topic: &TopicName) -> bool {
         let name = topic.as_str();
-        self.broker.policies().has_home(name) && self.broker.replicates(name) && view.knows(name)
+        self.broker.policies().has_home(name) && self.broker.outgoing().replicates(name) && view.knows(name)
     }
 
     /// How much of a home's messages the next one needs. It learns the keys of `dedupe` from the history.
@@ -276,14 +281,15 @@ impl Replication {
         let has_keys = |topic: &TopicName| {
             self.extent_for_next_home(topic) == Extent::History && self.has_movable_home(view, topic)
         };
-        if self.broker.topics().any(|topic| has_keys(topic.name()) && !topic.is_bare()) {
+        if self.broker.topics().any(|topic| has_keys(topic.name()) && !topic.positions().is_bare()) {
             homes.insert(view.me(), Extent::History);
         }
-        for owner in self.broker.replica_owners() {
+        for owner in self.broker.replicas().owners() {
             if self
                 .broker
-                .replicas_of(owner)
-                .any(|key| has_keys(key.name()) && self.broker.replica_messages(&key) > 0)
+                .replicas()
+                .keys_of(owner)
+                .any(|key| has_keys(key.name()) && self.broker.replicas().messages(&key) > 0)
             {
                 homes.insert(NodeId::new(owner), Extent::History);
             }
@@ -295,22 +301,23 @@ impl Replication {
     /// come and to get those messages. Among new nodes that wait for a seed, all messages are history, and the replicas keep them
     /// for those channels.
     fn kept_for_own_mesh(&self) -> Vec<(TopicName, u64)> {
-        let is_unsettled = !self.mesh.has_settled();
+        let is_unsettled = !self.mesh.members().has_settled();
         let left_unsettled = {
             let mut state = self.state.lock();
             state.left_unsettled |= is_unsettled;
             state.left_unsettled
         };
-        if !left_unsettled || !self.broker.awaits_channels() || self.broker.policies().keeps_all() {
+        if !left_unsettled || !self.broker.late_news().awaits_channels() || self.broker.policies().keeps_all()
+        {
             return Vec::new();
         }
         let topics = self.broker.topics().filter(|topic| topic.is_replicated() && !topic.is_hidden());
-        topics.map(|topic| (topic.name().clone(), topic.stored(u64::MAX).count())).collect()
+        topics.map(|topic| (topic.name().clone(), topic.positions().stored(u64::MAX).count())).collect()
     }
 
     /// The messages that channels beyond a partition may be owed. A drain leaves them to a replica, if it has one.
     async fn kept_for_absent(&self, departure: Departure) -> Vec<(TopicName, u64)> {
-        let Some(partition) = self.mesh.partition() else { return Vec::new() };
+        let Some(partition) = self.mesh.members().partition() else { return Vec::new() };
         let own = self.state.lock().control.safety(self.mesh.node_id()).unwrap_or_default();
         // A replica that is wanted and missing may be one more member whose silence has yet to be noticed.
         let is_cut_off = own.complete == 0 && (partition.is_cut_off || own.wanted > 0);
@@ -320,13 +327,23 @@ impl Replication {
 
         let mut kept = Vec::new();
         for topic in self.broker.topics().filter(|it| !it.is_reserved() && !it.name().is_ephemeral()) {
-            let first = topic.first_within(partition.age_ms).await;
-            kept.push((topic.name().clone(), topic.stored(u64::MAX).count_within(first, u64::MAX)));
+            let first = topic.positions().first_within(partition.age_ms).await;
+            kept.push((
+                topic.name().clone(),
+                topic.positions().stored(u64::MAX).count_within(first, u64::MAX),
+            ));
         }
         // Nodes that have retired on this side have left theirs here.
-        for topic in self.broker.failover_topics() {
-            if topic.key().owner().is_some_and(|owner| self.mesh.was_written_off(NodeId::new(owner))) {
-                kept.push((topic.name().clone(), self.broker.owed_to_unheard(&topic).await.count()));
+        for topic in self.broker.failovers().topics() {
+            if topic
+                .key()
+                .owner()
+                .is_some_and(|owner| self.mesh.departures().was_written_off(NodeId::new(owner)))
+            {
+                kept.push((
+                    topic.name().clone(),
+                    self.broker.late_news().owed_to_unheard(&topic).await.count(),
+                ));
             }
         }
         kept

@@ -55,7 +55,10 @@ impl State {
     pub(super) fn tell_regions(&mut self, mesh: &MeshHandle) {
         let outside = self.control.replicas_outside_region();
         for node in outside.difference(&self.outside_region) {
-            tracing::warn!("{} keeps copies for this node, and is outside its region", mesh.label(*node));
+            tracing::warn!(
+                "{} keeps copies for this node, and is outside its region",
+                mesh.members().label(*node)
+            );
         }
         self.outside_region = outside;
     }

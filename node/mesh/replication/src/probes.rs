@@ -61,7 +61,7 @@ impl Replication {
             if !probed.is_empty() {
                 self.compare_nodes(&Vec::from_iter(probed)).await;
             }
-            self.mesh.wait(look).await;
+            self.mesh.transport().wait(look).await;
 
             let waits =
                 tasks.iter().filter_map(|task| Some((task.route.peer.id, task.stopwatch.lock().take()?)));
@@ -84,7 +84,7 @@ impl Replication {
             let sync = sync.map(|time| format!(", and a sync {} ms", time.as_millis())).unwrap_or_default();
             tracing::info!(
                 "{} ranks last as a replica, since another node is several times faster: a round trip takes {} ms{sync}",
-                self.mesh.label(node),
+                self.mesh.members().label(node),
                 round_trip.as_millis()
             );
             self.woken.notify_one();
@@ -93,7 +93,7 @@ impl Replication {
 
     async fn probe_latencies(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, Probe> {
         // This also opens the connections, so that the pings leave together and take one round trip each.
-        let disks = self.mesh.request(Who::Only(nodes), &DiskRequest, TIMEOUT).await;
+        let disks = self.mesh.questions().request(Who::Only(nodes), &DiskRequest, TIMEOUT).await;
 
         let view = self.mesh.view();
         let pings = disks.nodes.into_iter().filter_map(|disk| {
@@ -101,7 +101,7 @@ impl Replication {
             let sync = disk.value.sync_us.map(Duration::from_micros);
             Some(async move {
                 let sent = Instant::now();
-                mesh.open_over_quic(&peer, Purpose::Ping).await.ok()?;
+                mesh.transport().open_over_quic(&peer, Purpose::Ping).await.ok()?;
                 Some((peer.id, Probe { round_trip: sent.elapsed(), sync }))
             })
         });

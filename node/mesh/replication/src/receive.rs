@@ -105,7 +105,7 @@ pub(super) async fn serve(
         Ok(accepted) => accepted,
         Err(Refusal::Outranked) => return put(&mut send, &[Frame::Decline]).await,
         Err(refusal @ Refusal::TooMany) => {
-            replication.mesh.note_refusal(bruit_cluster::MeshLimit::Owners);
+            replication.mesh.transport().note_refusal(bruit_cluster::MeshLimit::Owners);
             return put(&mut send, &[Frame::Refuse(refusal.to_string())]).await;
         }
     };
@@ -174,8 +174,8 @@ async fn describe(replication: &Replication, owners: &[NodeId], send: &mut SendH
     put(send, &[Frame::Room(replication.broker.room_for_history().await)]).await?;
     let mut pieces = Pieces::default();
     for owner in owners {
-        for name in replication.broker.replicas_of(owner.bits()) {
-            if let Some(chunk) = replication.broker.describe_replica(&name) {
+        for name in replication.broker.replicas().keys_of(owner.bits()) {
+            if let Some(chunk) = replication.broker.replicas().describe(&name) {
                 yield_after(&chunk).await;
                 pieces.add(chunk);
             }
@@ -206,7 +206,7 @@ async fn send_requested(
         return Ok(());
     }
     for (name, ranges) in wanted.0 {
-        let Some(mut lacking) = replication.broker.read_replica(&name, &ranges) else { continue };
+        let Some(mut lacking) = replication.broker.replicas().read(&name, &ranges) else { continue };
         while let Some(chunk) = lacking.read(1).await? {
             put_records(send, [chunk], None).await?;
         }
@@ -306,7 +306,7 @@ impl Receiver {
             };
             if std::mem::take(&mut is_first) {
                 replication.state.lock().control.merged(self.id);
-                owners.iter().for_each(|owner| replication.broker.note_server_heard(owner.bits()));
+                owners.iter().for_each(|owner| replication.broker.replicas().note_server_heard(owner.bits()));
             }
             match received {
                 Received::Records(chunk) => {
@@ -314,12 +314,12 @@ impl Receiver {
                     if !self.is_out_of_room {
                         replication.use_room(chunk.records.len()).await?;
                     }
-                    replication.broker.wait_for_room().await;
+                    replication.broker.intake().wait_for_room().await;
                     self.check_current()?;
                     // Keys without an owner are those of the stream's first one.
                     let owner = owners.first().unwrap_or(&self.server).bits();
                     let records = ReplicaRecords { owner, chunk, left_out: Arc::clone(left_out) };
-                    let ticket = replication.broker.keep(records, signal);
+                    let ticket = replication.broker.replicas().keep(records, signal);
                     let mut owed = owed.lock();
                     // A mark covers every batch since the last mark, and any of them may fail.
                     if std::mem::replace(&mut owed.latest, ticket) != ticket {
@@ -339,7 +339,10 @@ impl Receiver {
                 Received::Frame(Frame::Audit) => {
                     // The server's publishers wait behind this, and the background may be taking over a large owner.
                     let is_quick = asked.len() <= ASKED_INLINE_MAX
-                        && replication.broker.is_quick_to_list(owners.iter().map(|owner| owner.bits()));
+                        && replication
+                            .broker
+                            .replicas()
+                            .is_quick_to_list(owners.iter().map(|owner| owner.bits()));
                     let answer = Arc::clone(self).answer_audit(std::mem::take(&mut asked));
                     if is_quick { answer.await? } else { background.run(answer).await?? }
                 }
@@ -378,7 +381,7 @@ impl Receiver {
         self.written().await?;
         let broker = &self.replication.broker;
         let synced =
-            asked.into_iter().filter_map(|key| broker.replica_present(&key).map(|present| (key, present)));
+            asked.into_iter().filter_map(|key| broker.replicas().present(&key).map(|present| (key, present)));
         let synced = Inventory(synced.collect()).encode();
         let mut send = self.send.lock().await;
         put_records(&mut send, [synced], None).await?;
@@ -387,7 +390,7 @@ impl Receiver {
         drop(send);
 
         let room = broker.room_for_history().await;
-        let inventory = broker.history_inventory(self.owners.iter().map(|owner| owner.bits()));
+        let inventory = broker.replicas().history_inventory(self.owners.iter().map(|owner| owner.bits()));
         let mut send = self.send.lock().await;
         put_records(&mut send, [inventory.encode()], None).await?;
         put(&mut send, &[Frame::Room(room)]).await
@@ -399,8 +402,11 @@ impl Receiver {
         self.written().await?;
         self.check_current()?;
         let broker = &self.replication.broker;
-        broker.settled(broker.release_replicas(owner)).await.map_err(io::Error::other)?;
-        tracing::info!("{} needs no copies here any more", self.replication.mesh.label(NodeId::new(owner)));
+        broker.settled(broker.replicas().release(owner)).await.map_err(io::Error::other)?;
+        tracing::info!(
+            "{} needs no copies here any more",
+            self.replication.mesh.members().label(NodeId::new(owner))
+        );
         Ok(())
     }
 
@@ -469,7 +475,7 @@ impl Replication {
             return Err("it keeps no copies (--hold-copies=false)");
         }
         let has_copies =
-            || offer.owners.iter().any(|owner| self.broker.replicas_of(owner.bits()).next().is_some());
+            || offer.owners.iter().any(|owner| self.broker.replicas().keys_of(owner.bits()).next().is_some());
         if self.stopping.is_told() && !has_copies() {
             return Err("it is stopping");
         }

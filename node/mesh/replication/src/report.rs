@@ -57,7 +57,7 @@ pub struct Owner {
 impl Replication {
     /// Look at every topic: ask this in the background.
     pub fn report(&self) -> ReplicationReport {
-        self.report_with(|| self.broker.unfinished_replicated())
+        self.report_with(|| self.broker.outgoing().unfinished())
     }
 
     /// Like [`Self::report`], for somebody who knows how many messages of this node to copy are not finished.
@@ -81,26 +81,27 @@ impl Replication {
         let mut at_risk = match own_risk {
             Some(0) => 0,
             // Channels that this node has yet to hear of may wait for any of its messages.
-            None if !self.mesh.has_settled() && self.broker.awaits_channels() => {
-                self.broker.stored_replicated()
+            None if !self.mesh.members().has_settled() && self.broker.late_news().awaits_channels() => {
+                self.broker.outgoing().stored()
             }
             lacking => unfinished_replicated().min(lacking.unwrap_or(u64::MAX)),
         };
         at_risk = at_risk.max(self.short_of_extra_copies(view.me(), self.broker.topics()));
         // The same holds for what it has finished without a replica, until the last channel has come.
-        if self.broker.awaits_channels() && !self.broker.policies().keeps_all() {
-            at_risk = at_risk.max(outbox.lone_messages().min(self.broker.stored_replicated()));
+        if self.broker.late_news().awaits_channels() && !self.broker.policies().keeps_all() {
+            at_risk = at_risk.max(outbox.lone_messages().min(self.broker.outgoing().stored()));
         }
         let mut shown = Vec::new();
         for (node, risk, may_be_only_here) in owners {
-            let keys = || self.broker.replicas_of(node.bits());
-            if keys().all(|key| self.broker.is_replica_hidden(&key)) {
+            let keys = || self.broker.replicas().keys_of(node.bits());
+            if keys().all(|key| self.broker.replicas().is_hidden(&key)) {
                 continue;
             }
-            let messages: u64 = keys().map(|key| self.broker.replica_unfinished(&key)).sum();
+            let messages: u64 = keys().map(|key| self.broker.replicas().unfinished(&key)).sum();
             at_risk += match risk {
                 Some(lacking) => {
-                    let short = self.short_of_extra_copies(node, self.broker.served_for(node.bits()));
+                    let short =
+                        self.short_of_extra_copies(node, self.broker.failovers().served_for(node.bits()));
                     messages.min(lacking.unwrap_or(u64::MAX).max(short))
                 }
                 None if may_be_only_here => messages,
@@ -113,7 +114,7 @@ impl Replication {
             wanted: outbox.config().copies,
             have: 1 + outbox.counted().min(outbox.config().others()),
             // These have left the backlogs.
-            at_risk: at_risk + self.broker.unreadable_messages(),
+            at_risk: at_risk + self.broker.repairs().unreadable_messages(),
             history_at_risk: self.history_by_policy(history_at_risk),
             lone_oks: outbox.lone_messages(),
             extra_holders: self.replicas_that(true),
@@ -130,9 +131,9 @@ impl Replication {
             return lacking;
         }
         let policies = policies.with_topics(std::iter::empty()).keeping_all(false);
-        let topics = self.broker.topics().chain(self.broker.failover_topics());
+        let topics = self.broker.topics().chain(self.broker.failovers().topics());
         let kept = topics.filter(|it| !it.is_reserved() && policies.history(it.name().as_str()).is_some());
-        lacking.min(kept.map(|topic| topic.stored(u64::MAX).count()).sum())
+        lacking.min(kept.map(|topic| topic.positions().stored(u64::MAX).count()).sum())
     }
 
     /// How many unfinished messages in an owner's `topics` may lack a copy that a policy wants beyond `--copies`.
@@ -146,7 +147,7 @@ impl Replication {
         }
         let each = topics.filter(|topic| topic.is_replicated() && !topic.is_hidden()).filter_map(|topic| {
             let copies = policies.copies(topic.name().as_str(), usual).filter(|copies| *copies > usual)?;
-            Some(topic.backlog_count().min(lacking(copies).unwrap_or(u64::MAX)))
+            Some(topic.replication().backlog_count().min(lacking(copies).unwrap_or(u64::MAX)))
         });
         each.sum()
     }
@@ -193,13 +194,13 @@ impl Replication {
 
     /// Whether this node is expected to keep its messages on one disk: it has no company, and has had none for a week.
     pub fn is_standalone(&self) -> bool {
-        self.is_alone() && !self.mesh.remembers_departures()
+        self.is_alone() && !self.mesh.departures().remembers_departures()
     }
 
     /// Whether this node reports on a topic and carries out replays in it. For a moment several nodes may serve the same
     /// absent owner. Only the preferred one answers for it, so that each message counts once.
     pub fn answers_for(&self, topic: &Topic) -> bool {
-        self.mesh.answers_for(topic)
+        self.mesh.names().answers_for(topic)
     }
 
     /// Say in the log when messages come to be at risk, and when they no longer are.
@@ -216,7 +217,7 @@ impl Replication {
         if complete >= config.copies {
             tracing::info!("copies: {complete} nodes have every message that this one has taken");
         } else {
-            let (wanted, at_risk) = (config.copies, self.broker.unfinished_replicated());
+            let (wanted, at_risk) = (config.copies, self.broker.outgoing().unfinished());
             tracing::warn!(
                 "copies: {complete} of {wanted} nodes have every message that this one has taken; at risk: {at_risk} \
                  messages"

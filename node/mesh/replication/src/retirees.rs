@@ -28,12 +28,12 @@ impl Retirees {
         let draining =
             view.members().iter().filter(|it| it.about.as_ref().is_some_and(|about| about.draining));
         // The control knows of an owner before its first messages come, which reclaim might drop at once.
-        let owners = broker.replica_owners().into_iter().map(NodeId::new).chain(control.notable_owners());
+        let owners = broker.replicas().owners().into_iter().map(NodeId::new).chain(control.notable_owners());
         let retired = owners.filter(|id| {
             // The news that it has retired may come after the news that it is gone. Only its write-off outlasts a restart,
             // so a node that users have forgotten counts too.
             view.member(*id).is_none_or(|it| !it.is_live())
-                && (self.0.contains_key(id) || mesh.was_written_off(*id))
+                && (self.0.contains_key(id) || mesh.departures().was_written_off(*id))
         });
 
         let gone_since = |id| match view.member(id) {
@@ -44,7 +44,7 @@ impl Retirees {
 
         let recent = self.0.iter().filter(|(_, since)| now < **since + KEPT_FOR);
         let recent = Vec::from_iter(recent.map(|(id, _)| *id));
-        broker.note_retirees(recent.iter().map(|id| id.bits()).collect());
+        broker.late_news().note_retirees(recent.iter().map(|id| id.bits()).collect());
         // A late channel may turn their finished messages into a backlog at any time.
         recent.into_iter().for_each(|id| control.survey_again(id));
     }

@@ -99,7 +99,11 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
 
     // Publishers must not wait in line behind failovers. The search for their replica backs off by itself.
     let is_urgent = route.has_all_of(me) && replication.time_for_overload().is_zero();
-    let turn = if is_urgent { None } else { Some(replication.mesh.turn(Work::Replica, &route.peer).await) };
+    let turn = if is_urgent {
+        None
+    } else {
+        Some(replication.mesh.transport().turn(Work::Replica, &route.peer).await)
+    };
     let opened = open(replication, task).await;
     // A refusal may concern only this owner, and must not delay the streams of others.
     if let Some(turn) = turn.filter(|_| !matches!(opened, Err(Ended::Lost(_)))) {
@@ -137,7 +141,8 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
 /// Open the stream, and learn what the replica knows.
 async fn open(replication: &Replication, task: &Task) -> Result<(SendHalf, Frames, Greeting), Ended> {
     let (route, me) = (&task.route, replication.mesh.node_id());
-    let BulkStream { mut send, recv, .. } = replication.mesh.open_bulk(&route.peer, Purpose::Copy).await?;
+    let BulkStream { mut send, recv, .. } =
+        replication.mesh.transport().open_bulk(&route.peer, Purpose::Copy).await?;
     put(&mut send, &[route.opening(me, generation(&replication.mesh.view()))]).await?;
     let mut frames = Frames::new(recv);
     let greeting = replication.handshake(task, &mut send, &mut frames).await?;
@@ -207,7 +212,7 @@ impl Sender {
         if self.share_of(None).is_some_and(|share| share != Share::Progress) {
             tracing::info!(
                 "{} at {gossip} keeps copies of what this node takes",
-                self.replication.mesh.label(id)
+                self.replication.mesh.members().label(id)
             );
         }
         select! {
@@ -227,7 +232,7 @@ impl Sender {
         // A drain holds this turn from its last look at the replicas until the node has left, and a home from its choice of an
         // heir until that one knows.
         drop(replication.drain_turn().await);
-        if !replication.mesh.has_left() && replication.state.lock().control.may_relieve() {
+        if !replication.mesh.members().has_left() && replication.state.lock().control.may_relieve() {
             put(&mut *self.stream.lock().await, &[Frame::Stopping]).await?;
         }
         pending().await
@@ -322,16 +327,17 @@ impl Sender {
             let topic =
                 broker.topic_here(key.as_str()).filter(|topic| topic.is_replicated() && self.carries(key));
             let Some(topic) = topic else {
-                pieces.add(broker.describe_deleted(key.as_str(), "", self.stamp));
+                pieces.add(broker.outgoing().describe_deleted(key.as_str(), "", self.stamp));
                 continue;
             };
             for channel in theirs.surplus_channels(&topic) {
-                pieces.add(broker.describe_deleted(key.as_str(), channel, self.stamp));
+                pieces.add(broker.outgoing().describe_deleted(key.as_str(), channel, self.stamp));
             }
         }
         // Reserve the numbers first, so that later changes get higher ones.
-        let states =
-            self.topics().filter_map(|topic| broker.describe(&topic, broker.reserve_changes(), self.stamp));
+        let states = self.topics().filter_map(|topic| {
+            broker.outgoing().describe(&topic, broker.outgoing().reserve_changes(), self.stamp)
+        });
         for chunk in states.chain(self.tombstones()) {
             yield_after(&chunk).await;
             pieces.add(chunk);
@@ -346,14 +352,14 @@ impl Sender {
     /// outlive this node, and have to tell one that returns with old copies.
     fn tombstones(&self) -> impl Iterator<Item = Chunk> + '_ {
         let broker = &self.replication.broker;
-        let keys = broker.replicas_of(self.task.route.owner.bits());
+        let keys = broker.replicas().keys_of(self.task.route.owner.bits());
         let empty = keys.filter(|key| {
             self.share_of(key.owner()) == Some(Share::Full)
                 && broker.topic_here(key.as_str()).is_none()
-                && broker.replica_messages(key) == 0
+                && broker.replicas().messages(key) == 0
         });
         empty.filter_map(|key| {
-            broker.describe_replica(&key)?.filtered(|it| !matches!(it, Record::Index { .. }))
+            broker.replicas().describe(&key)?.filtered(|it| !matches!(it, Record::Index { .. }))
         })
     }
 
@@ -361,7 +367,7 @@ impl Sender {
     fn topics(&self) -> impl Iterator<Item = Arc<Topic>> + '_ {
         let broker = &self.replication.broker;
         let own = self.share_of(None).into_iter().flat_map(|_| broker.topics());
-        let served = broker.served_for(self.task.route.owner.bits());
+        let served = broker.failovers().served_for(self.task.route.owner.bits());
         own.filter(|topic| topic.is_replicated()).chain(served).filter(|topic| self.carries(topic.key()))
     }
 

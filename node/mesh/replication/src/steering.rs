@@ -159,7 +159,7 @@ impl Replication {
             if let Some(node) = control.streams().get(&id).map(|stream| stream.peer.id) {
                 tracing::warn!(
                     "{} does not keep copies for this node now: it has not confirmed them in time",
-                    self.mesh.label(node)
+                    self.mesh.members().label(node)
                 );
                 control.ended(now, id, End::Late);
             }
@@ -173,7 +173,8 @@ impl Replication {
         if state.has_exited {
             return;
         }
-        let (view, Unmet { is_new, unheard_of, misses_member, kept_no_copies }) = self.mesh.view_and_unmet();
+        let (view, Unmet { is_new, unheard_of, misses_member, kept_no_copies }) =
+            self.mesh.members().view_and_unmet();
         let facts = Facts { is_new, unheard_of, misses_member, kept_no_copies, ..self.gather(state, &view) };
         self.forget_holders(state, facts.now);
         for action in state.control.step(facts) {
@@ -189,18 +190,18 @@ impl Replication {
         }
 
         let synced = self.broker.commits().outbox.config().synced;
-        self.broker.refuse_alone(state.control.refuses().then_some(synced));
-        self.broker.hold_back(state.control.holds_back());
-        self.broker.note_holders(!state.control.own_holders().is_empty());
+        self.broker.outgoing().refuse_alone(state.control.refuses().then_some(synced));
+        self.broker.failovers().hold_back(state.control.holds_back());
+        self.broker.repairs().note_holders(!state.control.own_holders().is_empty());
         let has_heard_all = |merged: &mut BTreeSet<NodeId>| {
-            self.mesh.has_settled() && state.control.own_holders().is_subset(merged)
+            self.mesh.members().has_settled() && state.control.own_holders().is_subset(merged)
         };
         if let Some(merged) = state.merged.take_if(has_heard_all) {
-            self.broker.end_doubts(!merged.is_empty());
+            self.broker.replicas().end_doubts(!merged.is_empty());
         }
-        self.broker.start_served_channels();
-        self.broker.complete_served_channels(|topic, channel| {
-            let since = self.mesh.owed_since(&Name::channel(topic.clone(), channel.clone()))?;
+        self.broker.failovers().start_served_channels();
+        self.broker.failovers().complete_served_channels(|topic, channel| {
+            let since = self.mesh.names().owed_since(&Name::channel(topic.clone(), channel.clone()))?;
             Some(since.as_wall_assuming_no_skew().0)
         });
         self.announce(state, &view);
@@ -222,11 +223,11 @@ impl Replication {
         let others = view.members().iter().map(|member| member.peer).filter(|peer| peer.id != view.me());
         others.filter(|peer| view.is_stopping(peer.id)).for_each(|peer| control.note_stopping(peer));
         // A comparison that has come across damage asks for this before it reports, so no decision rests on it.
-        for owner in self.broker.take_resync_requests() {
+        for owner in self.broker.repairs().take_resync_requests() {
             control.resync(owner.map_or(view.me(), NodeId::new));
         }
         state.retirees.review(now, control, &self.broker, &self.mesh, view);
-        if self.broker.take_backdated() {
+        if self.broker.repairs().take_backdated() {
             control.review_all();
         }
         let policies = self.broker.policies();
@@ -240,7 +241,7 @@ impl Replication {
                 }
             }
         }
-        control.survey(now, |owner| (self.left_of(owner), self.mesh.was_written_off(owner)));
+        control.survey(now, |owner| (self.left_of(owner), self.mesh.departures().was_written_off(owner)));
         control.rank_by_round_trips(view.members().iter().filter_map(|it| Some((it.peer.id, it.rtt?))));
 
         let has_failed = state.disk.has_failed(self.broker.commits().awaited_write());
@@ -253,8 +254,8 @@ impl Replication {
         }
         Facts {
             now,
-            has_settled: self.mesh.has_settled(),
-            has_left: self.mesh.has_left(),
+            has_settled: self.mesh.members().has_settled(),
+            has_left: self.mesh.members().has_left(),
             has_failed,
             homes: if control.is_stopping() {
                 self.homes(view).into_keys().collect()
@@ -273,9 +274,9 @@ impl Replication {
             Action::Reload(owner) => {
                 self.env.background.spawn(Box::pin(async move { replication.reload(owner).await }))
             }
-            Action::StepDown(owner) => self.broker.step_down(owner.bits()),
-            Action::Trim(owner) => self.broker.release_empty_replicas(owner.bits()),
-            Action::Purge(owner) => drop(self.broker.release_replicas(owner.bits())),
+            Action::StepDown(owner) => self.broker.failovers().step_down(owner.bits()),
+            Action::Trim(owner) => self.broker.replicas().release_empty(owner.bits()),
+            Action::Purge(owner) => drop(self.broker.replicas().release(owner.bits())),
         }
     }
 
@@ -301,7 +302,7 @@ impl Replication {
             }
             let gets_no_messages = stream.share == Share::Progress;
             task.is_sidelined.store(gets_no_messages && control.is_line_full(), Ordering::Relaxed);
-            if !self.broker.is_draining() {
+            if !self.broker.intake().is_draining() {
                 *task.read_back.lock() = ReadBack::Unasked;
             }
             if control.wants_comparison(stream) {
@@ -334,7 +335,7 @@ impl Replication {
         if !self.state.lock().control.ended(self.clock.now(), task.id, end) {
             return;
         }
-        let (node, whom) = (self.mesh.label(task.route.peer.id), task.route.whom(&self.mesh));
+        let (node, whom) = (self.mesh.members().label(task.route.peer.id), task.route.whom(&self.mesh));
         match ended {
             Ok(()) => tracing::info!("{node} keeps no more copies for {whom}"),
             Err(why) => tracing::info!("{node} does not keep copies for {whom} now: {why}"),
@@ -351,8 +352,9 @@ impl Replication {
     fn forget_holders(self: &Arc<Self>, State { control, merged, .. }: &mut State, now: Time) {
         let before = control.own_holders().len();
         let is_heard = |node| merged.as_ref().is_none_or(|merged| merged.contains(&node));
-        control
-            .write_off_holders(|node| is_heard(node) || now > REMEMBERED || self.mesh.was_written_off(node));
+        control.write_off_holders(|node| {
+            is_heard(node) || now > REMEMBERED || self.mesh.departures().was_written_off(node)
+        });
         if control.own_holders().len() < before {
             self.save_fewer_holders();
         }
@@ -396,22 +398,24 @@ impl Replication {
         let storage = Storage {
             holds_copies: self.broker.commits().outbox.config().hold,
             has_failed: state.has_failed,
-            is_full: self.broker.is_disk_full(),
+            is_full: self.broker.intake().is_disk_full(),
             is_transient: self.is_transient,
-            seniority: self.mesh.seniority(),
+            seniority: self.mesh.names().seniority(),
         };
-        if view.storage(view.me()) != Some(storage) && !self.mesh.has_left() {
-            self.mesh.announce_storage(storage);
+        if view.storage(view.me()) != Some(storage) && !self.mesh.members().has_left() {
+            self.mesh.status().announce_storage(storage);
         }
-        if view.is_stopping(view.me()) != state.control.is_stopping() && !self.mesh.has_left() {
-            self.mesh.announce_stopping(state.control.is_stopping());
+        if view.is_stopping(view.me()) != state.control.is_stopping() && !self.mesh.members().has_left() {
+            self.mesh.status().announce_stopping(state.control.is_stopping());
         }
 
         // This outlasts the replica, which may be replaced before the owner is forgotten.
-        self.mesh.announce_copies_finished(state.control.finished_owners(|owner| self.has_history_of(owner)));
+        self.mesh
+            .departures()
+            .announce_copies_finished(state.control.finished_owners(|owner| self.has_history_of(owner)));
 
         let (mut served, mut others) = state.control.announcement();
-        let with_broadcasts = BTreeSet::from_iter(self.broker.owners_with_broadcasts());
+        let with_broadcasts = BTreeSet::from_iter(self.broker.failovers().owners_with_broadcasts());
         served.extend(others.extract_if(.., |owner| with_broadcasts.contains(&owner.bits())));
         let announcement = (generation(view), (served, others));
         let is_nothing =
@@ -424,7 +428,7 @@ impl Replication {
         if is_news {
             state.announced = announcement.clone();
             let (_, (served, others)) = announcement;
-            self.mesh.announce_failovers(served, others);
+            self.mesh.status().announce_failovers(served, others);
         }
     }
 

@@ -74,7 +74,7 @@ impl Stop {
             return false;
         };
 
-        self.replication.broker.refuse_clients();
+        self.replication.broker.intake().refuse_clients();
         if owed.iter().any(|it| it.is_pending() && it.duty.is_for_late_channels()) {
             let _ = timeout_at(self.deadline, self.ask()).await;
             if self.has_asked {
@@ -88,8 +88,9 @@ impl Stop {
     /// Hear of the channels and routes that a node which stays knows.
     async fn ask(&mut self) {
         let mesh = &self.replication.mesh;
-        self.has_exchanged = self.has_exchanged || (mesh.has_settled() && mesh.exchange_catalogues().await);
-        self.has_asked = self.has_exchanged && mesh.follow_catalogue().await;
+        self.has_exchanged = self.has_exchanged
+            || (mesh.members().has_settled() && mesh.members().exchange_catalogues().await);
+        self.has_asked = self.has_exchanged && mesh.members().follow_catalogue().await;
     }
 
     /// Note that the node has exited, so that no more messages come.
@@ -104,7 +105,7 @@ impl Stop {
     #[bruit_env::compiled_once]
     pub async fn pass_on(&mut self) -> bool {
         let (replication, looked) = (Arc::clone(&self.replication), Instant::now());
-        if replication.mesh.has_left() {
+        if replication.mesh.members().has_left() {
             return false;
         }
         let mut owed = replication.duties(Departure::Stop { has_asked: true }).await;
@@ -127,7 +128,7 @@ impl Stop {
         };
 
         if owed.iter().any(|it| it.is_pending() && it.duty == Duty::Changes) {
-            let _ = timeout_at(self.deadline, replication.mesh.exchange_catalogues()).await;
+            let _ = timeout_at(self.deadline, replication.mesh.members().exchange_catalogues()).await;
         }
         self.wait_for(awaited, looked).await;
         true

@@ -82,7 +82,7 @@ impl Route {
 
     /// Whose copies these are, for the log.
     pub(super) fn whom(&self, mesh: &MeshHandle) -> String {
-        if self.owner == mesh.node_id() { "this node".to_owned() } else { mesh.label(self.owner) }
+        if self.owner == mesh.node_id() { "this node".to_owned() } else { mesh.members().label(self.owner) }
     }
 
     pub(super) fn opening(&self, me: NodeId, generation: u64) -> Frame {

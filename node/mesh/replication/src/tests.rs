@@ -86,7 +86,7 @@ impl Host {
     async fn pair(of_replica: Env) -> (Self, Self) {
         let (owner, replica) = (Self::start(1, env()).await, Self::start(2, of_replica).await);
         let address = owner.mesh.view().members()[0].peer.gossip;
-        replica.mesh.join(Endpoint::new("127.0.0.1", address.port()).unwrap()).await.unwrap();
+        replica.mesh.members().join(Endpoint::new("127.0.0.1", address.port()).unwrap()).await.unwrap();
         while [&owner, &replica].iter().any(|host| host.mesh.view().members().len() < 2) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -101,7 +101,8 @@ impl Host {
     /// Open a stream as an owner does.
     async fn open(&self, replica: &Self) -> (SendHalf, Frames) {
         let peer = self.mesh.view().member(replica.mesh.node_id()).unwrap().peer;
-        let BulkStream { mut send, recv, .. } = self.mesh.open_bulk(&peer, Purpose::Copy).await.unwrap();
+        let BulkStream { mut send, recv, .. } =
+            self.mesh.transport().open_bulk(&peer, Purpose::Copy).await.unwrap();
         let open = Frame::Open { generation: 1, owners: vec![self.mesh.node_id().bits()] };
         put(&mut send, &[open]).await.unwrap();
         (send, Frames::new(recv))
@@ -135,7 +136,7 @@ async fn a_replica_that_cuts_a_stream_does_not_refuse_it() {
 async fn a_replica_that_cuts_a_handshake_is_asked_again() {
     let (owner, replica) = Host::pair(env()).await;
     let (opened, mut streams) = mpsc::unbounded_channel();
-    replica.mesh.serve_bulk(Purpose::Copy, Arc::new(move |_, stream| drop(opened.send(stream))));
+    replica.mesh.transport().serve_bulk(Purpose::Copy, Arc::new(move |_, stream| drop(opened.send(stream))));
     let replication = owner.replicate().await;
     drop(streams.recv().await.unwrap());
     assert!(timeout(PATIENCE, streams.recv()).await.is_ok(), "the replica is passed over");
@@ -167,13 +168,14 @@ async fn a_greeting_does_not_list_copies_that_are_about_to_be_deleted() {
     let _replication = replica.replicate().await;
     let (id, topic) =
         (owner.mesh.node_id().bits(), owner.broker.topic_or_create(&"t".parse().unwrap()).unwrap());
-    let chunk = owner.broker.describe(&topic, owner.broker.reserve_changes(), 1).unwrap();
+    let chunk =
+        owner.broker.outgoing().describe(&topic, owner.broker.outgoing().reserve_changes(), 1).unwrap();
     let records = ReplicaRecords { owner: id, chunk, left_out: Arc::default() };
-    replica.broker.settled(replica.broker.keep(records, &Arc::default())).await.unwrap();
+    replica.broker.settled(replica.broker.replicas().keep(records, &Arc::default())).await.unwrap();
     assert_eq!(greeting(&mut owner.open(&replica).await.1).await.len(), 1);
 
     is_stalled.store(true, Ordering::Relaxed);
-    replica.broker.release_replicas(id);
+    replica.broker.replicas().release(id);
     let (_send, mut frames) = owner.open(&replica).await;
     let resume = async {
         // Nothing shows that the replica is waiting, so it gets some time to greet too early.
@@ -190,19 +192,21 @@ async fn a_takeover_does_not_serve_copies_that_are_about_to_be_deleted() {
         Host::pair(Env { spawn: Arc::new(Stalling(Arc::clone(&is_stalled))), ..env() }).await;
     let (id, topic) = (owner.mesh.node_id(), owner.broker.topic_or_create(&"t".parse().unwrap()).unwrap());
     owner.broker.settled(topic.publish([&b"a"[..]].into_iter(), None).unwrap()).await.unwrap();
-    let state = owner.broker.describe(&topic, owner.broker.reserve_changes(), 1).unwrap();
-    let messages = CatchUp::new(Arc::clone(&topic), topic.backlog()).read(1).await.unwrap().unwrap();
+    let state =
+        owner.broker.outgoing().describe(&topic, owner.broker.outgoing().reserve_changes(), 1).unwrap();
+    let messages =
+        CatchUp::new(Arc::clone(&topic), topic.replication().backlog()).read(1).await.unwrap().unwrap();
     for chunk in [state, messages] {
         let records = ReplicaRecords { owner: id.bits(), chunk, left_out: Arc::default() };
-        replica.broker.settled(replica.broker.keep(records, &Arc::default())).await.unwrap();
+        replica.broker.settled(replica.broker.replicas().keep(records, &Arc::default())).await.unwrap();
     }
     let replication = replica.replicate().await;
     let is_taking_over = || replication.state.lock().control.taking_over().next().is_some();
     let pause = |ms| tokio::time::sleep(Duration::from_millis(ms));
 
     is_stalled.store(true, Ordering::Relaxed);
-    let released = replica.broker.release_replicas(id.bits());
-    owner.mesh.retire();
+    let released = replica.broker.replicas().release(id.bits());
+    owner.mesh.members().retire();
     let due = async {
         while !is_taking_over() && !replication.state.lock().control.is_served(id) {
             pause(1).await;
@@ -216,7 +220,7 @@ async fn a_takeover_does_not_serve_copies_that_are_about_to_be_deleted() {
     while is_taking_over() {
         pause(1).await;
     }
-    assert_eq!(replica.broker.served_for(id.bits()).count(), 0);
+    assert_eq!(replica.broker.failovers().served_for(id.bits()).count(), 0);
 }
 
 #[tokio::test]
@@ -227,17 +231,18 @@ async fn a_message_that_is_fetched_during_a_reload_is_served() {
     let (id, topic) = (owner.mesh.node_id(), owner.broker.topic_or_create(&"t".parse().unwrap()).unwrap());
     let keep = async |host: &Host, chunk| {
         let records = ReplicaRecords { owner: id.bits(), chunk, left_out: Arc::default() };
-        host.broker.settled(host.broker.keep(records, &Arc::default())).await.unwrap();
+        host.broker.settled(host.broker.replicas().keep(records, &Arc::default())).await.unwrap();
     };
     let mut messages = Vec::new();
     for _ in 0..3 {
-        let before = topic.backlog();
+        let before = topic.replication().backlog();
         owner.broker.settled(topic.publish([&b"a"[..]].into_iter(), None).unwrap()).await.unwrap();
-        let newest = topic.backlog().difference(&before);
+        let newest = topic.replication().backlog().difference(&before);
         let chunk = CatchUp::new(Arc::clone(&topic), newest.clone()).read(1).await.unwrap().unwrap();
         messages.push((newest, chunk));
     }
-    let state = owner.broker.describe(&topic, owner.broker.reserve_changes(), 1).unwrap();
+    let state =
+        owner.broker.outgoing().describe(&topic, owner.broker.outgoing().reserve_changes(), 1).unwrap();
     keep(&replica, state.clone()).await;
     keep(&replica, messages.remove(0).1).await;
 
@@ -247,19 +252,25 @@ async fn a_message_that_is_fetched_during_a_reload_is_served() {
     for (numbers, chunk) in messages {
         keep(&other, chunk).await;
         let key = TopicKey::replica(id.bits(), topic.name()).unwrap();
-        fetchable.push(other.broker.read_replica(&key, &numbers).unwrap().read(1).await.unwrap().unwrap());
+        fetchable.push(other.broker.replicas().read(&key, &numbers).unwrap().read(1).await.unwrap().unwrap());
     }
     let [fetched, late] = <[_; 2]>::try_from(fetchable).unwrap();
 
     let replication = replica.replicate().await;
     let until_served = async |count: u64| {
-        let served =
-            || replica.broker.served_for(id.bits()).map(|topic| topic.backlog().count()).sum::<u64>();
+        let served = || {
+            replica
+                .broker
+                .failovers()
+                .served_for(id.bits())
+                .map(|topic| topic.replication().backlog().count())
+                .sum::<u64>()
+        };
         while served() != count {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    owner.mesh.retire();
+    owner.mesh.members().retire();
     timeout(PATIENCE, until_served(1)).await.expect("a retired owner is taken over");
 
     // A reload is stopped behind the commit that it waits for, and goes on once the next message is staged.

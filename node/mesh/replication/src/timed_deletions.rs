@@ -33,7 +33,7 @@ impl Replication {
         // More may come meanwhile, and only topics that are served get them from the mesh.
         loop {
             let view = self.mesh.current_view().await;
-            let news = self.broker.replicas_of(owner.bits()).filter_map(|key| {
+            let news = self.broker.replicas().keys_of(owner.bits()).filter_map(|key| {
                 let removals = self.removals_of(&key, &view).into_iter();
                 let removals: Vec<Removal> = removals.filter(|removal| !applied.contains(removal)).collect();
                 (!removals.is_empty()).then_some((key, removals))
@@ -46,7 +46,7 @@ impl Replication {
             for (key, removals) in news {
                 let missed: Vec<Missed> = removals.iter().map(missed).collect();
                 let lasting = view.lasting_channels(key.name().as_str());
-                self.broker.remove_from_replica(&key, &missed, &lasting).await;
+                self.broker.replicas().remove(&key, &missed, &lasting).await;
                 applied.extend(removals);
             }
         }
@@ -58,15 +58,18 @@ impl Replication {
     /// later messages.
     fn removals_of(&self, key: &TopicKey, view: &View) -> Vec<Removal> {
         let topic = key.name();
-        let channels = self.broker.replica_state(key).map(|state| state.channels).unwrap_or_default();
+        let channels = self.broker.replicas().state(key).map(|state| state.channels).unwrap_or_default();
         let channels =
             channels.iter().filter(|channel| view.channel_was_deleted(topic.as_str(), &channel.name));
         let channels = channels
             .filter_map(|channel| Some(Name::channel(topic.clone(), ChannelName::new(&channel.name).ok()?)));
         let gone =
             view.was_deleted(topic.as_str()).then(|| Name::topic(topic.clone())).into_iter().chain(channels);
-        let deletions =
-            gone.map(|name| Removal { until_ms: self.mesh.deleted_until_ms(&name), name, is_deletion: true });
+        let deletions = gone.map(|name| Removal {
+            until_ms: self.mesh.names().deleted_until_ms(&name),
+            name,
+            is_deletion: true,
+        });
         deletions.filter(|removal| removal.until_ms > MeshMs::ZERO).collect()
     }
 
@@ -75,7 +78,7 @@ impl Replication {
         let name =
             || Some(Name { topic: topic.parse().ok()?, channel: channel.map(str::parse).transpose().ok()? });
         channel.map_or(view.was_deleted(topic), |one| view.channel_was_deleted(topic, one))
-            && name().is_none_or(|name| self.mesh.deleted_until_ms(&name) > MeshMs::ZERO)
+            && name().is_none_or(|name| self.mesh.names().deleted_until_ms(&name) > MeshMs::ZERO)
     }
 }
 

@@ -34,7 +34,7 @@ impl Replication {
         // A node that refuses publishes says so, and one that only serves lookups gets none.
         let is_lookup =
             view.member(view.me()).and_then(|me| me.about.as_ref()).is_some_and(|it| it.tcp_port == 0);
-        if !waits || is_lookup || self.broker.health().is_err() {
+        if !waits || is_lookup || self.broker.intake().health().is_err() {
             if wait.take().is_some_and(|wait| wait.is_logged) && !control.is_stopping() {
                 tracing::info!("publishes wait no longer");
             }
@@ -71,7 +71,7 @@ impl Replication {
                 ", or, only if all are gone for good, after bruit members --forget for each of them"
                     .to_owned()
             }
-            _ if !self.mesh.has_settled() => {
+            _ if !self.mesh.members().has_settled() => {
                 ", or, only if all are gone for good, after bruit leave".to_owned()
             }
             _ => String::new(),
@@ -92,6 +92,6 @@ impl Replication {
             Some(_) if control.is_out_of_room(node) => "has too little disk space for them",
             Some(_) => "does not confirm them",
         };
-        format!("{} {state}", self.mesh.label(node))
+        format!("{} {state}", self.mesh.members().label(node))
     }
 }

@@ -98,15 +98,15 @@ impl Coordinator {
 
     /// The coordinator of a channel. `None` while this node waits for its mesh.
     pub(crate) fn of(&self, queue: &Queue) -> Option<NodeId> {
-        if self.mesh.has_left() {
+        if self.mesh.members().has_left() {
             return Some(self.mesh.node_id());
         }
         let view = self.mesh.view();
-        self.mesh.has_started().then(|| chosen(&view, queue, candidates(&view)))
+        self.mesh.members().has_started().then(|| chosen(&view, queue, candidates(&view)))
     }
 
     pub(crate) fn reaches(&self, node: NodeId) -> bool {
-        self.mesh.unreachable_for(node).is_none()
+        self.mesh.transport().unreachable_for(node).is_none()
     }
 
     /// The candidates that this node reaches.
@@ -131,12 +131,12 @@ impl Coordinator {
             return Ok(ours);
         }
         let peer = self.mesh.view().member(node).ok_or(io::ErrorKind::NotFound)?.peer;
-        let patience = self.mesh.patience(node, SILENCE);
-        let stream = if self.mesh.distance(node).is_zero() {
-            patience.wait_for(self.mesh.open_bulk(&peer, Purpose::Throttle)).await??
+        let patience = self.mesh.transport().patience(node, SILENCE);
+        let stream = if self.mesh.transport().distance(node).is_zero() {
+            patience.wait_for(self.mesh.transport().open_bulk(&peer, Purpose::Throttle)).await??
         } else {
             // A trunk takes six round trips to open, and on a thin line heartbeats would wait behind its messages.
-            patience.wait_for(self.mesh.open_over_quic(&peer, Purpose::Throttle)).await??
+            patience.wait_for(self.mesh.transport().open_over_quic(&peer, Purpose::Throttle)).await??
         };
         Ok(Framed::over(stream, FRAME_MAX))
     }
@@ -146,7 +146,7 @@ impl Coordinator {
         let mut last = vec![self.mesh.node_id()];
         loop {
             // Read the count before the view, so that no newer view is missed.
-            let (shown, has_started) = (self.mesh.views_shown(), self.mesh.has_started());
+            let (shown, has_started) = (self.mesh.views_shown(), self.mesh.members().has_started());
             let now = Vec::from_iter(candidates(&self.mesh.view()));
             if has_started && !now.is_empty() && now != last {
                 self.changed_at.store(self.now().0.max(1), Relaxed);
@@ -175,7 +175,8 @@ impl Coordinator {
     ///
     /// An overload prolongs a handover, but only for as long as it lasts.
     fn await_handover(&self, ledger: &mut Ledger, began: NodeMs, now: NodeMs) -> bool {
-        let end = began.plus(millis(self.mesh.patience_with_all(Duration::from_millis(HANDOVER)).limit()));
+        let end = began
+            .plus(millis(self.mesh.transport().patience_with_all(Duration::from_millis(HANDOVER)).limit()));
         if now < end {
             ledger.open_no_sooner(end.min(now.plus(HANDOVER / 4)));
         }
@@ -185,7 +186,7 @@ impl Coordinator {
     /// Whether an owner has just gone, and nobody can say yet which of its messages are in flight.
     fn awaits_owner(&self, (topic, channel): &Queue) -> bool {
         let (view, now_ms) = (self.mesh.view(), WallMs(self.env.wall_ms()));
-        self.mesh.absent(&view, topic.as_str(), Some(channel.as_str())).iter().any(|owner| {
+        self.mesh.questions().absent(&view, topic.as_str(), Some(channel.as_str())).iter().any(|owner| {
             now_ms.abs_diff(owner.since_ms) < TAKEOVER && view.failover_nodes(owner.peer.id).next().is_none()
         })
     }
@@ -327,7 +328,7 @@ impl Coordinator {
             }
             if recalls && ledger.is_open(now) {
                 recalls = false;
-                if let Some(ago) = self.mesh.since_delivery(&queue.0, &queue.1) {
+                if let Some(ago) = self.mesh.notes().since_delivery(&queue.0, &queue.1) {
                     ledger.follow_delivery(now, ago);
                 }
             }

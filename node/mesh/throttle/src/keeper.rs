@@ -81,7 +81,7 @@ impl Keeper {
     fn need(&mut self) -> Option<Need> {
         let need = self.channel.need(&self.signal)?;
         if need.delivered > 0 && is_slow(need.throttle) {
-            self.coordinator.mesh.note_delivery(self.channel.topic_key().name(), self.channel.name());
+            self.coordinator.mesh.notes().note_delivery(self.channel.topic_key().name(), self.channel.name());
         }
         let counts = need.throttle.concurrency.is_some() && need.in_flight > 0;
         if need.waiting > 0 || need.delivered > 0 || counts {

@@ -37,7 +37,7 @@ pub fn start(env: &Env, broker: &Arc<Broker>, mesh: &MeshHandle, exit: &Exiting)
 
     // The coordinator keeps the mesh alive, so the mesh must not keep it alive: a node that has ended releases its sockets.
     let serving = Arc::downgrade(&coordinator);
-    mesh.serve_bulk(
+    mesh.transport().serve_bulk(
         Purpose::Throttle,
         Arc::new(move |_, stream| {
             if let Some(coordinator) = serving.upgrade() {

@@ -17,10 +17,10 @@ pub struct Reason {
 
 /// Why the start is not complete. The journal is open, or nobody could ask.
 pub fn why_not_started(node: &NodeParts) -> Vec<Reason> {
-    if node.mesh.has_started() {
+    if node.mesh.members().has_started() {
         return Vec::new();
     }
-    let message = match node.mesh.is_alone() {
+    let message = match node.mesh.members().is_alone() {
         true => "no other node has responded yet",
         false => "the mesh's topics and channels have not arrived yet",
     };
@@ -34,10 +34,10 @@ pub fn why_not_ready(node: &NodeParts) -> Vec<Reason> {
         code: "no_tokens",
         message: "this node serves no client: it has no tokens, while its mesh requires them".to_owned(),
     }));
-    if let Err(message) = node.broker.health() {
+    if let Err(message) = node.broker.intake().health() {
         let view = node.mesh.view();
         let about = view.member(view.me()).and_then(|me| me.about.as_deref());
-        reasons.push(match (about.is_some_and(|about| about.draining), node.mesh.has_left()) {
+        reasons.push(match (about.is_some_and(|about| about.draining), node.mesh.members().has_left()) {
             (true, true) => Reason {
                 code: "retired",
                 message: "this node has retired: remove it, or run `bruit drain --cancel`".to_owned(),
@@ -46,7 +46,7 @@ pub fn why_not_ready(node: &NodeParts) -> Vec<Reason> {
             (false, _) => Reason { code: REFUSING, message },
         });
     }
-    if node.broker.refuses_clients() {
+    if node.broker.intake().refuses_clients() {
         reasons.push(Reason { code: "stopping", message: "this node is stopping".to_owned() });
     }
     reasons

@@ -101,7 +101,7 @@ impl NodeParts {
         let topics = self.topics(wanted, |_| true);
         let mut producers = Vec::new();
         if wanted.clients && topics.is_some() {
-            producers = self.broker.producers();
+            producers = self.broker.connections().producers();
             if let Some(topic) = &wanted.topic {
                 let counts = producers.iter_mut().map(|producer| &mut producer.pub_counts);
                 counts.for_each(|counts| counts.retain(|(name, _)| name.as_str() == topic));
@@ -117,12 +117,12 @@ impl NodeParts {
             now: self.env.wall.now(),
             started: self.started,
             uptime: self.started_at.elapsed(),
-            health: broker.health(),
+            health: broker.intake().health(),
             durability: self.config.journal.durability,
-            connections: broker.connections(),
+            connections: broker.connections().count(),
             topics: broker.topic_count(),
-            waiting_output: broker.waiting_output(),
-            unfinished_input: broker.unfinished_input(),
+            waiting_output: broker.connections().waiting_output(),
+            unfinished_input: broker.connections().unfinished_input(),
             journal: broker.journal_stats(),
             mesh: self.mesh.stats(),
             relay: self.relays.report(),

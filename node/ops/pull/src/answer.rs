@@ -254,7 +254,7 @@ impl Pulls {
                     receipt,
                     answer.queue,
                     &view,
-                    self.mesh.has_settled() && !self.mesh.has_left(),
+                    self.mesh.members().has_settled() && !self.mesh.members().has_left(),
                 );
                 let known = if round.sent.contains(receipt) { Fate::Sent } else { fates[receipt] };
                 fates.insert(*receipt, after(known, fate, answer.outcome));
@@ -281,7 +281,7 @@ impl Pulls {
         let owners: BTreeSet<NodeId> = round.open().iter().map(|receipt| receipt.owner).collect();
         // The replicas of a node that has just retired have yet to say so, and one that has left hears no gossip.
         let servers: BTreeSet<NodeId> =
-            if self.mesh.has_left() || owners.iter().any(|it| view.member(*it).is_none()) {
+            if self.mesh.members().has_left() || owners.iter().any(|it| view.member(*it).is_none()) {
                 view.members().iter().map(|member| member.peer.id).collect()
             } else {
                 let replicas = owners.iter().flat_map(|owner| view.orphaned_replicas(*owner));
@@ -303,6 +303,7 @@ impl Pulls {
             let texts = Vec::from_iter(receipts.iter().map(|receipt| receipt.to_text(answer.queue)));
             let answers = self
                 .mesh
+                .questions()
                 .request(Who::Only(&alive), &SettleRequest { answer, receipts: &texts }, NORMAL)
                 .await;
 
@@ -324,7 +325,7 @@ impl Pulls {
             answer.via == Via::Pull && fates.iter().any(|fate| matches!(fate, Fate::Done | Fate::Finished));
         let written = async {
             if is_promised {
-                self.issuer.broker.write_answers(&answer.queue.topic, &answer.queue.channel).await;
+                self.issuer.broker.leases().write_answers(&answer.queue.topic, &answer.queue.channel).await;
             }
         };
         join!(biased; self.confirm_sent(answer, receipts, &mut fates), written);
@@ -343,7 +344,7 @@ impl Pulls {
         for (receipt, _) in receipts.iter().zip(&*fates).filter(|(_, fate)| **fate == Fate::Sent) {
             confirmations.entry(receipt.id.node()).or_insert_with(|| consumer.confirm(receipt));
         }
-        let patience = self.mesh.patience_with_all(CONFIRMATION);
+        let patience = self.mesh.transport().patience_with_all(CONFIRMATION);
         for (link, confirmation) in confirmations {
             if patience.wait_for(confirmation.arrives()).await.unwrap_or(false) {
                 let sent = receipts
@@ -392,13 +393,17 @@ impl Pulls {
         let deliveries = Vec::from_iter(
             receipts.iter().map(|it| Delivery { sequence: it.id.sequence(), attempts: it.attempts }),
         );
-        let found =
-            self.issuer.broker.answer((&key, &queue.channel), &deliveries, answer.outcome, answer.takes_late);
+        let found = self.issuer.broker.leases().answer(
+            (&key, &queue.channel),
+            &deliveries,
+            answer.outcome,
+            answer.takes_late,
+        );
 
         // A node that has left the mesh still has its messages, but it is a replica that would deliver them again.
-        let is_replaced = self.mesh.has_left()
-            && self.issuer.broker.replicates(queue.topic.as_str())
-            && self.issuer.broker.has_holders();
+        let is_replaced = self.mesh.members().has_left()
+            && self.issuer.broker.outgoing().replicates(queue.topic.as_str())
+            && self.issuer.broker.repairs().has_holders();
         let fate = |(receipt, found): (&Receipt, Found)| match found {
             Found::Done if is_replaced => Fate::Sent,
             Found::Done => Fate::Done,
@@ -420,7 +425,7 @@ impl Pulls {
         let away = away.map(|owner| Missing::away(owner, WallMs(self.env.wall_ms())));
         Unreached(match (silent(receipt.issuer), silent(receipt.owner), away) {
             _ if self.consumers.lock().is_none() => "this node is stopping".to_owned(),
-            _ if self.mesh.has_left() => "this node has left the mesh".to_owned(),
+            _ if self.mesh.members().has_left() => "this node has left the mesh".to_owned(),
             (Some(Missing { at, why }), ..) => {
                 format!("{at} has delivered some of these messages, and {why}")
             }

@@ -193,7 +193,7 @@ impl PullConsumer {
     fn leave(&self, state: &mut State) {
         if !std::mem::replace(&mut state.has_left, true) {
             self.subscription.leave();
-            self.issuer.broker.disconnect(&self.client);
+            self.issuer.broker.connections().disconnect(&self.client);
             self.client.signal.wake();
             self.changed.notify_one();
         }

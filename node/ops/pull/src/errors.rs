@@ -180,7 +180,7 @@ impl ErrorLog {
         for topic in self.broker.topics_named(ERRORS) {
             let mut next = 0;
             loop {
-                let page = topic.browse(next, PAGE.0, PAGE.1).await?;
+                let page = topic.messages().browse(next, PAGE.0, PAGE.1).await?;
                 if page.messages.is_empty() {
                     break;
                 }
@@ -196,7 +196,9 @@ impl ErrorLog {
 
 /// Whether the topic's messages are the node's own, judged by the latest. `None` if it has none.
 async fn holds_entries(topic: &Topic) -> Option<bool> {
-    let Ok(latest) = topic.browse(topic.last(1), 1, PAGE.1).await else { return Some(false) };
+    let Ok(latest) = topic.messages().browse(topic.messages().last(1), 1, PAGE.1).await else {
+        return Some(false);
+    };
     let message = MessageView::parse_frame(&latest.messages.first()?.1)?;
     Some(serde_json::from_slice::<Failure>(message.body).is_ok())
 }

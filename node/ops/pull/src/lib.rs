@@ -252,14 +252,15 @@ impl Pulls {
         bookmark: Option<&Bookmark>,
     ) -> Result<(Arc<PullConsumer>, Option<Ticket>), PullError> {
         let broker = &self.issuer.broker;
-        let client = broker.connect(format!("{via}:{queue}"), self.host.clone(), self.env.wall.now());
+        let client =
+            broker.connections().connect(format!("{via}:{queue}"), self.host.clone(), self.env.wall.now());
         client.stands_for(&via.to_string(), &self.host, &self.place.region, &self.place.zone);
         client.locate(&self.place, &self.place.region, &self.place.zone, false);
         client.msg_timeout.store(self.usual_lease, Relaxed);
         client.gives_receipts.store(true, Relaxed);
         let subscribed = self.relays.resume(&client, (&queue.topic, &queue.channel), Reach::Mesh, bookmark);
         let (subscription, created) = subscribed.map_err(|why| {
-            broker.disconnect(&client);
+            broker.connections().disconnect(&client);
             match why {
                 NotSubscribed::Refused(why) => PullError::Refused(why),
                 NotSubscribed::TooManyConsumers => PullError::TooManyConsumers,

@@ -207,7 +207,7 @@ impl Source for OwnNode {
     }
 
     fn has_retired(&self) -> bool {
-        self.broker.is_draining() && self.mesh.has_left()
+        self.broker.intake().is_draining() && self.mesh.members().has_left()
     }
 
     fn terms(&self, queue: &Queue) -> Terms {
@@ -240,6 +240,6 @@ impl Source for OwnNode {
     }
 
     fn track_output(&self, before: usize, after: usize) {
-        self.broker.track_output(before, after);
+        self.broker.connections().track_output(before, after);
     }
 }

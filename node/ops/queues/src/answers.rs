@@ -49,7 +49,7 @@ impl Answers {
     pub fn count(self: &Arc<Self>, mut bytes: Vec<u8>) -> Bytes {
         bytes.shrink_to_fit();
         self.unread.fetch_add(bytes.len(), SeqCst);
-        self.broker.track_output(0, bytes.len());
+        self.broker.connections().track_output(0, bytes.len());
         Bytes::from_owner(Unread { answers: Arc::clone(self), bytes })
     }
 
@@ -67,12 +67,12 @@ impl Answers {
 
     /// Bytes that all consumers together may still add.
     pub(crate) fn room(&self) -> usize {
-        self.output_max.saturating_sub(self.broker.waiting_output())
+        self.output_max.saturating_sub(self.broker.connections().waiting_output())
     }
 
     /// Whether pulls have to wait. They always get a quarter, so that slow consumers of other kinds cannot stop them.
     pub(crate) fn is_full(&self) -> bool {
-        self.broker.is_output_tight() && self.unread.load(SeqCst) > self.output_max / 4
+        self.broker.connections().is_output_tight() && self.unread.load(SeqCst) > self.output_max / 4
     }
 
     pub(crate) async fn until_room(&self) {
@@ -90,7 +90,7 @@ impl Answers {
 impl Drop for Unread {
     fn drop(&mut self) {
         let Self { answers, bytes } = self;
-        answers.broker.track_output(bytes.len(), 0);
+        answers.broker.connections().track_output(bytes.len(), 0);
         if answers.unread.fetch_sub(bytes.len(), SeqCst) > answers.output_max / 4 {
             answers.read.notify_waiters();
         }

@@ -179,7 +179,8 @@ impl Queues {
         let may_be_last = view.channels(topic.as_str()).iter().all(|it| channels.contains(it))
             && view.members().iter().all(Member::is_live);
         if may_be_last
-            && let Some(removed) = mesh.delete_with_last_channels(topic, channels, &asker.shown()).await?
+            && let Some(removed) =
+                mesh.names().delete_with_last_channels(topic, channels, &asker.shown()).await?
         {
             self.audit.record_name(
                 author,
@@ -229,7 +230,7 @@ async fn apply_everywhere(
     }
     let origin = Origin::of(queues, asker, name, action);
     let reach = Reach::of(origin, action, is_tombstoned_here(node, &view, &name.topic));
-    if action == Action::Pause && reach == Reach::AllNodes && !node.mesh.has_room_to_pause(name) {
+    if action == Action::Pause && reach == Reach::AllNodes && !node.mesh.names().has_room_to_pause(name) {
         return Err(Error::TooManyPauses);
     }
 
@@ -266,8 +267,8 @@ fn is_given_up(node: &NodeParts, asker: &Asker, name: &Name) -> bool {
     let mesh = &node.mesh;
     let age = Duration::from_millis(node.env.wall_ms().saturating_sub(asked_ms));
     let is_carried_out =
-        || mesh.recent_removals(age).iter().any(|it| it.name == *name && it.until_ms.0 >= asked_ms);
-    age > PATIENCE_MIN && (mesh.is_catching_up() || is_carried_out())
+        || mesh.names().recent_removals(age).iter().any(|it| it.name == *name && it.until_ms.0 >= asked_ms);
+    age > PATIENCE_MIN && (mesh.names().is_catching_up() || is_carried_out())
 }
 
 /// The request for other nodes, with who has asked, and when.
@@ -281,15 +282,16 @@ fn query_for_peers(name: &Name, asker: &Asker, asked_ms: u64) -> String {
 
 /// Empty or delete a queue at the positions that the nodes have now.
 async fn remove(mesh: &MeshHandle, name: &Name, verb: Verb, asker: &Asker) -> Result<Changed, Error> {
-    let Removal { removed, messages_may_stay } = match mesh.run_removal(name, verb, &asker.shown()).await? {
-        Some(removal) => removal,
-        None if verb == Verb::Delete && was_deleted(&mesh.view(), name) => Removal::default(),
-        None => return Ok(Changed::default()),
-    };
+    let Removal { removed, messages_may_stay } =
+        match mesh.names().run_removal(name, verb, &asker.shown()).await? {
+            Some(removal) => removal,
+            None if verb == Verb::Delete && was_deleted(&mesh.view(), name) => Removal::default(),
+            None => return Ok(Changed::default()),
+        };
     let Removed { mut done, missing } = removed;
     // This node has deleted the name, even if it had no such queue.
     if verb == Verb::Delete && done.first().is_none_or(|first| first.at.node != mesh.node_id()) {
-        done.insert(0, At { at: mesh.name(), value: 0 });
+        done.insert(0, At { at: mesh.members().name(), value: 0 });
     }
     let done = done.into_iter().map(|At { at, value }| At { at, value: Affected { messages: value } });
     let messages_may_stay = (!missing.is_empty()).then_some(messages_may_stay);
@@ -406,14 +408,14 @@ async fn forward(node: &NodeParts, name: &Name, action: Action, asker: &Asker) -
     // Every node with the topic has its lasting channels, even before gossip says so.
     let channel = name.channel.as_ref().filter(|_| name.is_ephemeral() || !mesh.view().was_made(name));
     let who = Who::Queue(name.topic.as_str(), channel.map(ChannelName::as_str));
-    let Answers { nodes, missing } = mesh.request(who, &request, NORMAL).await;
+    let Answers { nodes, missing } = mesh.questions().request(who, &request, NORMAL).await;
 
     // Gossip reaches nodes that are away or not yet known to have the queue.
     let is_found = !nodes.is_empty() || !missing.is_empty() || mesh.view().knows_name(name);
     // A name that nobody knows gets 404, and must not be paused once it is created. A node that seeks its mesh cannot tell.
-    if is_found || !mesh.has_settled() {
+    if is_found || !mesh.members().has_settled() {
         let order = if action == Action::Pause { Order::Pause } else { Order::Resume };
-        mesh.order(name.clone(), order).await;
+        mesh.names().order(name.clone(), order).await;
     }
     Report { done: nodes.into_iter().flat_map(|node| node.value.done).collect(), missing }
 }
@@ -464,7 +466,10 @@ impl Report {
 
     /// Done on this node, and no other one is concerned.
     pub fn here(mesh: &MeshHandle, messages: u64) -> Self {
-        Self { done: vec![At { at: mesh.name(), value: Affected { messages } }], missing: Vec::new() }
+        Self {
+            done: vec![At { at: mesh.members().name(), value: Affected { messages } }],
+            missing: Vec::new(),
+        }
     }
 
     /// Put in front how many messages this node has `dropped`, if it has the queue.
@@ -485,6 +490,6 @@ impl Report {
                 asker.shown()
             );
         }
-        self.done.insert(0, At { at: node.mesh.name(), value: Affected { messages } });
+        self.done.insert(0, At { at: node.mesh.members().name(), value: Affected { messages } });
     }
 }

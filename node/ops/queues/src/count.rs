@@ -67,7 +67,7 @@ impl Queues {
         let (until, mut was_empty) = (Instant::now() + PATIENCE, false);
         loop {
             let (counts, doubt) = self.add_up_once(queue).await?;
-            let is_stopping = self.node.broker.is_handing_over();
+            let is_stopping = self.node.broker.leases().is_handing_over();
             match doubt.filter(|_| counts.waiting + counts.in_flight + counts.deferred == 0) {
                 None => return Ok(counts),
                 Some(Doubt::Failover) if was_empty => return Ok(counts),
@@ -82,7 +82,7 @@ impl Queues {
     }
 
     async fn add_up_once(&self, queue: &Queue) -> Result<(Counts, Option<Doubt>), Error> {
-        let has_settled = self.node.mesh.has_settled();
+        let has_settled = self.node.mesh.members().has_settled();
         let Survey { mut sums, missing, has_failover } = self.survey(Some(queue.topic.to_string())).await?;
         // One topic has one row at most.
         let present = sums.next().await;
@@ -99,7 +99,7 @@ impl Queues {
 
         let doubt = match missing.iter().find(|absent| absent.is_awaited).map(|absent| &absent.missing) {
             // Such a node knows of no others, and so misses none.
-            _ if self.node.broker.is_handing_over() => {
+            _ if self.node.broker.leases().is_handing_over() => {
                 Some(Doubt::Lacks("this node is leaving the mesh".to_owned()))
             }
             _ if !has_settled => Some(Doubt::Lacks("this node has yet to reach its mesh".to_owned())),

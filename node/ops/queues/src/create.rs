@@ -12,20 +12,20 @@ use crate::{audit::Author, error::Error, queues::Queues};
 /// What a consumer waits for before it subscribes. `None`, without an allocation, if the channel exists. No answer to a consumer
 /// has room for the nodes that do not follow.
 pub fn subscribing(mesh: &MeshHandle, name: Name) -> Option<BoxFut<'static, Result<(), Refused>>> {
-    mesh.note_subscription(&name);
+    mesh.names().note_subscription(&name);
     establishing(mesh, name)
 }
 
 fn establishing(mesh: &MeshHandle, name: Name) -> Option<BoxFut<'static, Result<(), Refused>>> {
-    if mesh.admit_consumer(&name) {
+    if mesh.names().admit_consumer(&name) {
         return None;
     }
     let mesh = mesh.clone();
     Some(Box::pin(async move {
-        mesh.establish(&name, Creation::Subscription).await?;
-        if !mesh.admit_consumer(&name) {
+        mesh.names().establish(&name, Creation::Subscription).await?;
+        if !mesh.names().admit_consumer(&name) {
             // It was deleted while the barrier waited for a slow node.
-            mesh.establish(&name, Creation::Subscription).await?;
+            mesh.names().establish(&name, Creation::Subscription).await?;
         }
         Ok(())
     }))
@@ -52,7 +52,7 @@ impl Queues {
         if name.channel.is_some() && broker.topic(topic).is_none() && !mesh.view().knows(topic) {
             return Err(Error::NoTopic);
         }
-        let missing = mesh.establish(name, Creation::Queue).await?;
+        let missing = mesh.names().establish(name, Creation::Queue).await?;
         self.audit.record_name(author, "create", name, None);
         Ok(missing)
     }
@@ -70,6 +70,6 @@ impl Queues {
     pub async fn confirm(&self, name: &Name) -> Vec<Missing> {
         let lasting = if name.is_ephemeral() { Name::topic(name.topic.clone()) } else { name.clone() };
         // A disk that fails is reported elsewhere, and the other nodes have the name.
-        self.node.mesh.establish(&lasting, Creation::NameOnly).await.unwrap_or_default()
+        self.node.mesh.names().establish(&lasting, Creation::NameOnly).await.unwrap_or_default()
     }
 }

@@ -66,7 +66,7 @@ impl Queues {
             return Ok(Declaration::default());
         }
 
-        let how = Declaring { is_forced, is_known_everywhere: mesh.consult(name).await };
+        let how = Declaring { is_forced, is_known_everywhere: mesh.names().consult(name).await };
         let before = mesh.current_view().await;
         let mut applied = self.store_and_create(name, &settings, how, author).await?;
         if mesh.current_view().await.last_deletion(name) != before.last_deletion(name) {
@@ -119,8 +119,8 @@ impl Queues {
         let mesh = &self.node.mesh;
         // Policies first: `start` and `only` have to apply from the channel's first message on.
         let mut applied = self.change_policies(settings, Source::Declaration(how), author).await?;
-        if !mesh.is_established(name) {
-            mesh.establish(&Name::topic(name.topic.clone()), Creation::Queue).await?;
+        if !mesh.names().is_established(name) {
+            mesh.names().establish(&Name::topic(name.topic.clone()), Creation::Queue).await?;
             applied.missing.extend(self.create(name, author).await?);
             applied.has_changed = true;
         } else if !how.is_known_everywhere {

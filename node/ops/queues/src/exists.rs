@@ -27,7 +27,7 @@ impl Queues {
     /// The same, including all that this node has done so far. A node that still seeks its mesh waits for at most `patience`.
     pub async fn exists(&self, queue: &Queue, patience: Duration) -> Existence {
         let mesh = &self.node.mesh;
-        let can_tell = self.until(patience, || mesh.has_settled() || self.knows(queue)).await;
+        let can_tell = self.until(patience, || mesh.members().has_settled() || self.knows(queue)).await;
         let view = mesh.current_view().await;
         if view.knows_channel(queue.topic.as_str(), queue.channel.as_str()) {
             Existence::Known

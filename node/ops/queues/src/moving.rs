@@ -102,7 +102,7 @@ impl Queues {
     fn with_dead_letters(&self, destination: &dyn Destination) -> BTreeMap<(Queue, Queue), u64> {
         let (broker, mut found) = (&self.node.broker, BTreeMap::new());
         let policies = broker.policies();
-        for topic in broker.topics().chain(broker.failover_topics()) {
+        for topic in broker.topics().chain(broker.failovers().topics()) {
             let channels = topic.channels();
             for channel in channels.iter().filter(|_| channels.len() > 1).map(|channel| channel.name()) {
                 let queue = |channel| Queue { topic: topic.name().clone(), channel };
@@ -125,7 +125,7 @@ impl Queues {
     ) -> Result<usize, String> {
         let may_move = self.may_move.read().await;
         // A node that retires could not store them. Whoever serves its messages next moves them.
-        if !*may_move || self.node.broker.is_draining() {
+        if !*may_move || self.node.broker.intake().is_draining() {
             return Ok(0);
         }
         let letters = self.take_to_move(dead, count, Duration::ZERO).await.map_err(|why| why.to_string())?;

@@ -78,11 +78,11 @@ impl Queues {
         }
         let Stored { written, changed, tightened, withheld, is_saved } =
             if let Source::Declaration(how) = source {
-                let stored = mesh.store_defaults(&settings, &by, how).await;
+                let stored = mesh.policies().store_defaults(&settings, &by, how).await;
                 audited.clone_from(&stored.changed);
                 stored
             } else {
-                let is_saved = mesh.store_policies(&settings, &by, source.unset()).await;
+                let is_saved = mesh.policies().store_policies(&settings, &by, source.unset()).await;
                 Stored { written: settings.clone(), changed: settings, is_saved, ..Stored::default() }
             };
 
@@ -124,7 +124,7 @@ impl Queues {
 
     async fn spread_settings(&self, settings: &[Setting]) -> Vec<Missing> {
         let names = Vec::from_iter(settings.iter().map(|it| (it.pattern.as_str(), it.key.as_str())));
-        self.node.mesh.spread_policies(&names).await
+        self.node.mesh.policies().spread_policies(&names).await
     }
 
     fn record_setting(&self, Setting { pattern, key, value }: &Setting, author: &Author) {

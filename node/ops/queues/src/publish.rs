@@ -39,10 +39,10 @@ impl Queues {
         let commits = broker.commits();
         let turn = async {
             commits.for_policies.ended().await;
-            if broker.lacks_replica_for(topic.as_str()) {
+            if broker.outgoing().lacks_replica_for(topic.as_str()) {
                 commits.outbox.for_replica.ended().await;
             }
-            broker.wait_to_publish().await;
+            broker.intake().wait_to_publish().await;
         };
         let turn = within(deadline, turn, || match commits.for_policies.is_on() {
             true => Some(Refused::NoPolicies),

@@ -25,7 +25,7 @@ impl Queues {
     /// # Errors
     /// The node cannot consume the channel now.
     pub async fn pull(&self, holder: &Holder, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, Error> {
-        self.node.mesh.note_subscription(&Name::channel(queue.topic.clone(), queue.channel.clone()));
+        self.node.mesh.names().note_subscription(&Name::channel(queue.topic.clone(), queue.channel.clone()));
         self.pull_existing(holder, queue, pull).await
     }
 

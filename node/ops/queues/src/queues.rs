@@ -30,7 +30,7 @@ impl Queues {
     pub fn new(node: NodeParts) -> Self {
         let recent_changes = RecentChanges::default();
         let noted = recent_changes.clone();
-        node.mesh.observe_removals(move |name, verb| {
+        node.mesh.names().observe_removals(move |name, verb| {
             noted.note(name, if verb == Verb::Delete { "deleted" } else { "emptied" })
         });
         let waiting_max = (node.config.limits.max_http_connections as usize * 3 / 4).max(1);

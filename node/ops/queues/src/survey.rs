@@ -86,7 +86,7 @@ impl Queues {
 
         // A node that has left keeps its queues, while a replica reports the same messages.
         let mut own = watch.own_rows(topic.as_ref());
-        if mesh.has_left() && is_served_by_replica(view.me(), &reports) {
+        if mesh.members().has_left() && is_served_by_replica(view.me(), &reports) {
             reports.retain(|report| report.at.node != view.me());
             own = OwnRows::default();
         }
@@ -94,7 +94,7 @@ impl Queues {
         let mut awaited = silent_owners(&reports);
         let has_failover = !awaited.is_empty();
         awaited.retain(|owner| reports.iter().all(|report| !report.value.counted.contains(owner)));
-        let sums = Sums::new(watch, mesh.name(), own, reports);
+        let sums = Sums::new(watch, mesh.members().name(), own, reports);
 
         let mut missing = self.away_with_gaps(topic.as_deref(), &awaited, &mut remembered, &view);
         missing.iter_mut().for_each(|absent| absent.away = true);
@@ -123,8 +123,8 @@ impl Queues {
         let mine = watch.outline(topic);
 
         let request = topic.map_or(QueuesRequest::All, |topic| QueuesRequest::Topic(topic));
-        let mut answers = mesh.request(Who::All, &request, INTERACTIVE).await;
-        answers.nodes.insert(0, At { at: mesh.name(), value: mine });
+        let mut answers = mesh.questions().request(Who::All, &request, INTERACTIVE).await;
+        answers.nodes.insert(0, At { at: mesh.members().name(), value: mine });
         answers
     }
 
@@ -141,13 +141,13 @@ impl Queues {
             let owner = absent.missing.at.node;
             // One that has stopped in good order has sent its replicas everything, and they would say so.
             let is_down = view.member(owner).is_some_and(|member| member.state == MemberState::Down);
-            let is_finished = view.member(owner).is_some_and(|it| mesh.are_copies_finished(&it.peer));
+            let is_finished = view.member(owner).is_some_and(|it| mesh.notes().are_copies_finished(&it.peer));
             let has_no_replica = is_down && !is_finished && view.orphaned_replicas(owner).next().is_none();
             // Neighbours remember only the largest backlogs, and late. So a topic without copies counts even without figures.
             let held_without_copies = |name: &str| {
                 topic.is_none_or(|topic| topic == name)
                     && view.missed(owner, name)
-                    && !broker.replicates(name)
+                    && !broker.outgoing().replicates(name)
             };
             absent.is_awaited
                 || !absent.topics.iter().all(|row| row.copied && !is_down)

@@ -13,7 +13,8 @@ struct Reporter(Arc<Queues>);
 impl Queues {
     /// Take this node's part in deleting unused channels, for as long as this is polled.
     pub async fn delete_unused_channels(self: Arc<Self>) {
-        self.node.mesh.clone().delete_unused_channels(Box::new(Reporter(self))).await;
+        let mesh = self.node.mesh.clone();
+        mesh.names().delete_unused_channels(Box::new(Reporter(self))).await;
     }
 }
 

@@ -138,7 +138,7 @@ impl App {
     fn is_for_other_mesh(&self, request: &Request) -> bool {
         let Some(named) = request.headers().get(&MESH_OF) else { return false };
         let id = named.to_str().ok().and_then(|id| id.parse().ok());
-        id.is_none_or(|id| !self.state.mesh.knows_node(id))
+        id.is_none_or(|id| !self.state.mesh.members().knows_node(id))
     }
 
     pub(super) fn dated(&self, mut response: Response) -> Response {

@@ -29,7 +29,7 @@ pub(super) fn record(front: &Front, request: &Parts, touched: Option<&Touched>) 
         (named("topic"), if what.starts_with("topic ") { String::new() } else { named("channel") });
     let queue = if channel.is_empty() { topic.clone() } else { format!("{topic}/{channel}") };
     let node = front.node().watch.events.name(named("at").parse().ok());
-    let labelled = || on.parse().map_or_else(|_| on.clone(), |id| front.node().mesh.label(id));
+    let labelled = || on.parse().map_or_else(|_| on.clone(), |id| front.node().mesh.members().label(id));
     let messages = touched.map_or_else(|| "messages".to_owned(), |it| counted(it.messages, "message"));
     let which = touched.map_or("", |touched| &touched.which);
     let did = match what.split_once(' ').unwrap_or_default() {

@@ -152,7 +152,7 @@ impl Call {
 
     /// Label a value as this node's.
     pub(super) fn here<T>(&self, value: T) -> At<T> {
-        At { at: self.state.mesh.name(), value }
+        At { at: self.state.mesh.members().name(), value }
     }
 
     /// Send this request to other nodes, unless it is local. `mine` becomes the first of the answers.
@@ -166,7 +166,11 @@ impl Call {
         let mut answers = match self.is_local() {
             true => Answers { nodes: Vec::new(), missing: Vec::new() },
             false => {
-                self.state.mesh.ask(who, Question { method, path, query: &self.peer_query, timeout }).await
+                self.state
+                    .mesh
+                    .questions()
+                    .ask(who, Question { method, path, query: &self.peer_query, timeout })
+                    .await
             }
         };
         answers.nodes.splice(..0, mine.map(|mine| self.here(mine)));
@@ -211,8 +215,13 @@ pub(super) async fn forward(Call { state, query, request, .. }: &Call) -> Result
     }
     let (path, query) = (request.uri.path(), request.uri.query().unwrap_or_default());
     let question = Question { method: request.method.as_str(), path, query, timeout: SCAN };
-    let (_, answer) =
-        state.mesh.ask_raw(vec![member.peer], question).await.pop_first().ok_or(ApiError::internal())?;
+    let (_, answer) = state
+        .mesh
+        .questions()
+        .ask_raw(vec![member.peer], question)
+        .await
+        .pop_first()
+        .ok_or(ApiError::internal())?;
     let late =
         |why| ApiError::sentence(StatusCode::GATEWAY_TIMEOUT, format!("{} {why}", NodeName::of(member).host));
     let (status, body) = answer.map_err(late)?;

@@ -105,7 +105,7 @@ pub fn answer_peers(state: &HttpState, extension: Option<Arc<dyn Extension>>) ->
     let app = Arc::new(app(state.clone()).extended(extension));
     // The handlers keep the mesh alive, so the mesh must not keep them alive.
     let answering = Arc::downgrade(&app);
-    state.mesh.answer_by(Arc::new(move |method, target, body| {
+    state.mesh.questions().answer_by(Arc::new(move |method, target, body| {
         let app = answering.upgrade();
         Box::pin(async move {
             match app {
@@ -194,7 +194,7 @@ mod tests {
     async fn a_stopping_node_says_so() {
         let node = Fixture::start().await;
         assert_eq!(node.post("/topic/create?topic=t", "").await, ok(""));
-        node.broker.refuse();
+        node.broker.intake().refuse();
         assert_eq!(node.post("/pub?topic=t", "one").await, error(503, "EXITING"));
         assert_eq!(node.post("/topic/create?topic=new", "").await, error(503, "EXITING"));
         node.exit.tell();

@@ -81,7 +81,9 @@ impl Earlier {
             if *budget == 0 {
                 return true;
             }
-            let Ok(read) = self.topic.browse(from, READ_COUNT, READ_BYTES).await else { return true };
+            let Ok(read) = self.topic.messages().browse(from, READ_COUNT, READ_BYTES).await else {
+                return true;
+            };
             // The rest has yet to be written, so nobody has an `OK` for it.
             if read.next == from {
                 break;
@@ -168,7 +170,10 @@ impl Buffer {
         let lanes =
             state.lanes.iter().filter(|(_, lane)| lane.may_have_scheduled || change.scheduled.is_none());
         let topics = lanes.filter_map(|(name, _)| self.broker.topic(name.as_str()));
-        topics.map(|topic| Earlier { end: topic.end(), topic }).filter(Earlier::are_waiting).collect()
+        topics
+            .map(|topic| Earlier { end: topic.messages().end(), topic })
+            .filter(Earlier::are_waiting)
+            .collect()
     }
 
     /// The sources of all routes that lead to a topic. `None` if no node has told.

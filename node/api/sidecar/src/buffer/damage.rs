@@ -33,7 +33,7 @@ impl Buffer {
         self.damage.is_saved.load(Relaxed)
             || self.broker.journal_stats().damaged_records > self.damage.dismissed.load(Relaxed)
             // More messages can turn up in a bad block that was dismissed before.
-            || self.broker.unreadable_messages() > 0
+            || self.broker.repairs().unreadable_messages() > 0
     }
 
     /// Have the next start know of any damage. If that fails, the next survey tries again.
@@ -54,7 +54,7 @@ impl Buffer {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
-        self.broker.give_up_unreadable();
+        self.broker.repairs().give_up_unreadable();
         self.damage.dismissed.store(found, Relaxed);
         self.damage.is_saved.store(false, Relaxed);
         Ok(was_damaged)

@@ -285,7 +285,7 @@ impl Buffer {
         channel: &Channel,
         (count, bytes): (usize, usize),
     ) -> Result<Option<Outgoing>, Hold> {
-        let found = topic.read_waiting(channel, (count, bytes)).await;
+        let found = topic.history().read_waiting(channel, (count, bytes)).await;
         self.save_damage().await;
         let waiting = found.map_err(|why| Hold::new(Cause::Disk, &why))?;
         let times = self.times_of(&waiting).await;
@@ -356,7 +356,7 @@ impl Buffer {
 
         let queue = Queue { topic: name.clone(), channel: self.channel.clone() };
         self.local.queues.node().pulls.errors.record_rejection(&queue, sequence, why);
-        self.broker.reject((channel, &dead), sequence).await?;
+        self.broker.dead_letters().reject((channel, &dead), sequence).await?;
         self.state.lock().with_dead_letters.insert(name.clone());
         Ok(())
     }

@@ -106,7 +106,7 @@ async fn last_in(topic: &Topic, wanted: Period) -> Option<Stamp> {
 
 /// Search for the last message of the period that has this one.
 async fn end_of_period(topic: &Topic, (mut within, mut last): (u64, Stamp)) -> (u64, Stamp) {
-    let (period, mut beyond) = (last.period(), topic.end());
+    let (period, mut beyond) = (last.period(), topic.messages().end());
     while within + 1 < beyond {
         let middle = within.midpoint(beyond);
         match stamp_from(topic, middle).await.filter(|(_, stamp)| period.has(*stamp)) {
@@ -119,6 +119,6 @@ async fn end_of_period(topic: &Topic, (mut within, mut last): (u64, Stamp)) -> (
 
 /// The sequence number and the stamp of the first stored message from this number on.
 async fn stamp_from(topic: &Topic, from: u64) -> Option<(u64, Stamp)> {
-    let (sequence, frame) = topic.browse(from, 1, 1).await.ok()?.messages.pop()?;
+    let (sequence, frame) = topic.messages().browse(from, 1, 1).await.ok()?.messages.pop()?;
     Some((sequence, Stamp::of(&frame)?))
 }

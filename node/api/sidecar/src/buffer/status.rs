@@ -155,6 +155,6 @@ async fn oldest(topic: &Topic, known: Option<(u64, Stamp)>) -> Option<(u64, Stam
     if known.is_some_and(|(known, _)| known == sequence) {
         return known;
     }
-    let (_, frame) = topic.browse(sequence, 1, 1).await.ok()?.messages.pop()?;
+    let (_, frame) = topic.messages().browse(sequence, 1, 1).await.ok()?.messages.pop()?;
     Some((sequence, Stamp::of(&frame)?))
 }

@@ -46,7 +46,7 @@ pub enum Refusal {
 impl Buffer {
     /// Wait until the disk has caught up. Call this before each [`store`](Self::store), to bound memory.
     pub async fn wait_for_room(&self) {
-        self.broker.wait_to_publish().await;
+        self.broker.intake().wait_to_publish().await;
     }
 
     /// Store messages for a topic that the buffer [takes](Self::takes), all or none. They have their place in its order when
@@ -142,11 +142,11 @@ impl Buffer {
 
     /// Why nothing can be stored now, if that is so.
     pub fn obstacle(&self) -> Option<Refusal> {
-        if self.broker.is_disk_full() {
+        if self.broker.intake().is_disk_full() {
             return Some(Refusal::DiskFull);
         }
         let is_full = self.filler().is_some_and(|filler| !self.state.lock().can_bypass(&filler));
-        self.broker.health().err().map(Refusal::Unavailable).or_else(|| is_full.then(|| self.full()))
+        self.broker.intake().health().err().map(Refusal::Unavailable).or_else(|| is_full.then(|| self.full()))
     }
 
     /// An expired token and a full quota refuse nothing here: they pass, and the buffer is there to outlast them.

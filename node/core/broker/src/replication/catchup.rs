@@ -10,7 +10,7 @@ use bruit_journal::{
 };
 use bruit_wire::TopicKey;
 
-use crate::{log::chunk::Chunk, registry::Broker, regrouping::BULK_WAIT, topic::Topic};
+use crate::{log::chunk::Chunk, regrouping::BULK_WAIT, replication::replicas::ReplicaStore, topic::Topic};
 
 /// Bytes of messages from which a piece takes no more.
 const PIECE: usize = 256 * 1024;
@@ -32,9 +32,9 @@ pub struct CatchUp {
     gone: Option<Run>,
 }
 
-impl Broker {
+impl ReplicaStore<'_> {
     /// Read those of the `wanted` messages of a replica that are unfinished or may be history.
-    pub fn read_replica(&self, key: &TopicKey, wanted: &RangeSet) -> Option<CatchUp> {
+    pub fn read(&self, key: &TopicKey, wanted: &RangeSet) -> Option<CatchUp> {
         Some(CatchUp::of(self.replica_reader(key)?, wanted.intersection(&self.worth_having(key)), false))
     }
 }
@@ -46,7 +46,7 @@ impl CatchUp {
     }
 
     fn of(topic: Arc<Topic>, mut wanted: RangeSet, is_served: bool) -> Self {
-        wanted.remove(topic.end(), u64::MAX);
+        wanted.remove(topic.messages().end(), u64::MAX);
         Self { topic, wanted, read_ahead: VecDeque::new(), is_served, gone: None }
     }
 
@@ -158,7 +158,7 @@ impl CatchUp {
         if self.is_served {
             self.topic.shared().report_unread(self.topic.key(), &runs, &records).await;
             // Otherwise the reader would count as complete, and a replica with an intact copy could be released.
-            runs.iter().for_each(|run| self.topic.note_unread(run, &records));
+            runs.iter().for_each(|run| self.topic.replication().note_unread(run, &records));
         }
         for record in records {
             // What is malformed cannot be delivered either.

@@ -21,6 +21,7 @@ use super::inventory;
 use crate::{
     log::chunk::Chunk,
     registry::Broker,
+    replication::replicas::ReplicaStore,
     topic::{Topic, waiting::HOLDER},
 };
 
@@ -100,7 +101,7 @@ impl Description {
     /// The channels that it has to delete, because this node's `topic` does not have them.
     pub fn surplus_channels(&self, topic: &Topic) -> Vec<&str> {
         let gone = self.channels.keys().map(ChannelName::as_str).filter(|it| topic.channel(it).is_none());
-        gone.chain((self.has_holder && topic.waiting().is_empty()).then_some(HOLDER)).collect()
+        gone.chain((self.has_holder && topic.unclaimed().numbers().is_empty()).then_some(HOLDER)).collect()
     }
 
     /// Whether it has an unfinished message from the number `first` on.
@@ -227,15 +228,28 @@ impl ChannelDescription {
     }
 }
 
+/// What this node tells its replicas of the topics that it serves, and learns from them.
+#[derive(Debug, Clone, Copy)]
+pub struct Outgoing<'a> {
+    pub(crate) broker: &'a Broker,
+}
+
 impl Broker {
+    /// What this node tells its replicas of the topics that it serves, and learns from them.
+    pub const fn outgoing(&self) -> Outgoing<'_> {
+        Outgoing { broker: self }
+    }
+}
+
+impl Outgoing<'_> {
     /// Describe the state of a topic in records with `stamp`. `None` if it is gone, or not to be copied.
     ///
     /// Take `changes` by [`reserve_changes`](Self::reserve_changes) before anything that the state may contain.
     pub fn describe(&self, topic: &Topic, changes: u64, stamp: u64) -> Option<Chunk> {
         // Before the state, which has to contain all that they have queued.
-        let replays = topic.known_replays();
-        let mut state = topic.state_to_replicate()?;
-        leave_out_schedules(topic, &mut state, self.clock().wall());
+        let replays = topic.replication().known_replays();
+        let mut state = topic.replication().state_to_replicate()?;
+        leave_out_schedules(topic, &mut state, self.broker.clock().wall());
         if topic.key().is_replica() {
             self.complete_from_copy(topic, &mut state);
         }
@@ -250,7 +264,7 @@ impl Broker {
     /// The copy alone would not do. It lacks the changes that are still being committed, and the other node would skip those,
     /// since their numbers are below the description's.
     fn complete_from_copy(&self, topic: &Topic, state: &mut TopicState) {
-        let copy = self.replica_state(topic.key()).unwrap_or_default();
+        let copy = self.broker.replicas().state(topic.key()).unwrap_or_default();
         let mut absent = topic.with_tail(|tail| tail.gaps(0..state.next));
         let present = RangeSet::from_iter(absent.missing(0, state.next));
         absent.insert(state.next, copy.next);
@@ -274,19 +288,38 @@ impl Broker {
     pub fn describe_deleted(&self, topic: &str, channel: &str, stamp: u64) -> Chunk {
         let op =
             if channel.is_empty() { Op::TopicDeleted { end: 0 } } else { Op::ChannelDeleted { mark: 0 } };
-        let number = self.commits().next_change();
+        let number = self.broker.commits().next_change();
         let mut records = AlignedBuf::default();
         NewRecord::Control { topic, channel, op, number }.encode(stamp, &mut records);
         Chunk { stamp, records: records.freeze() }
     }
 
+    /// What each channel of a replica would not deliver.
+    pub(crate) fn finished_in_replica(&self, key: &TopicKey) -> BTreeMap<ChannelName, RangeSet> {
+        let chunk = self.broker.replicas().describe(key);
+        let described = chunk.iter().flat_map(Description::parse).flat_map(|(_, topic)| topic.channels);
+        described.map(|(name, channel)| (name, channel.finished)).collect()
+    }
+
+    /// Reserve numbers for the changes of one topic's description.
+    pub fn reserve_changes(&self) -> u64 {
+        self.broker.commits().next_changes(replicas::CHANGES_MAX)
+    }
+
+    /// Number changes above `number` from now on.
+    pub fn pass_change(&self, number: u64) {
+        self.broker.commits().pass_change(number);
+    }
+}
+
+impl ReplicaStore<'_> {
     /// Describe a replica to its owner: its state, and which messages this node has.
-    pub fn describe_replica(&self, name: &TopicKey) -> Option<Chunk> {
+    pub fn describe(&self, name: &TopicKey) -> Option<Chunk> {
         let (stamp, mut records) = (1, AlignedBuf::default());
-        let replays = self.replicas.lock().known_replays(name);
-        let state = self.replica_state(name)?;
+        let replays = self.broker.replicas.lock().known_replays(name);
+        let state = self.state(name)?;
         replicas::describe(&state, state.control, stamp, &mut records);
-        if self.shared().store.doubts().contains(name) {
+        if self.broker.shared().store.doubts().contains(name) {
             // The copy may have lost the messages of a replay, so it names none. Nor does it claim any change, by the first
             // record here. The second keeps the highest number for readers that begin counting anew.
             let (topic, channel) = (name.as_str(), "");
@@ -298,25 +331,8 @@ impl Broker {
             known_replays::describe(&state.name, &replays, stamp, &mut records);
         }
         replicas::describe_given_back(&state, stamp, &mut records);
-        inventory::put(name, &self.replicas.lock().present(name), stamp, &mut records);
+        inventory::put(name, &self.broker.replicas.lock().present(name), stamp, &mut records);
         Some(Chunk { stamp, records: records.freeze() })
-    }
-
-    /// What each channel of a replica would not deliver.
-    pub(crate) fn finished_in_replica(&self, key: &TopicKey) -> BTreeMap<ChannelName, RangeSet> {
-        let chunk = self.describe_replica(key);
-        let described = chunk.iter().flat_map(Description::parse).flat_map(|(_, topic)| topic.channels);
-        described.map(|(name, channel)| (name, channel.finished)).collect()
-    }
-
-    /// Reserve numbers for the changes of one topic's description.
-    pub fn reserve_changes(&self) -> u64 {
-        self.commits().next_changes(replicas::CHANGES_MAX)
-    }
-
-    /// Number changes above `number` from now on.
-    pub fn pass_change(&self, number: u64) {
-        self.commits().pass_change(number);
     }
 }
 

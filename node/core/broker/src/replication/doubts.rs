@@ -9,27 +9,27 @@ use bruit_journal::{admission::Refused, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicKey};
 
 use super::description::{ChannelDescription, Description};
-use crate::{channel::Channel, registry::Broker, topic::Topic};
+use crate::{channel::Channel, replication::replicas::ReplicaStore, topic::Topic};
 
-impl Broker {
+impl ReplicaStore<'_> {
     /// Whether this is one of the node's own topics, and may lack what a damaged record said.
     pub fn is_in_doubt(&self, key: &TopicKey) -> bool {
-        !key.is_replica() && self.shared().store.doubts().contains(key)
+        !key.is_replica() && self.broker.shared().store.doubts().contains(key)
     }
 
-    /// Note that every node that may have copies has been [merged](Self::merge) since the start. `has_replicas` is false if
+    /// Note that every node that may have copies has been [merged](crate::Outgoing::merge) since the start. `has_replicas` is false if
     /// there is none, so that nothing has been repaired.
     pub fn end_doubts(&self, has_replicas: bool) {
-        self.shared().store.doubts().clear_own();
+        self.broker.shared().store.doubts().clear_own();
         let is_only_here =
             |topic: Arc<Topic>| topic.is_journalled() && !topic.is_hidden() && !topic.is_replicated();
-        let are_repaired = has_replicas && !self.topics().any(is_only_here);
-        self.quarantine.lock().unread.are_own_repaired = are_repaired;
+        let are_repaired = has_replicas && !self.broker.topics().any(is_only_here);
+        self.broker.quarantine.lock().unread.are_own_repaired = are_repaired;
     }
 
     /// Note that another node serves an owner, and has compared its messages with the copies here.
     pub fn note_server_heard(&self, owner: u64) {
-        self.quarantine.lock().unread.unrepaired_copies.retain(|key| key.owner() != Some(owner));
+        self.broker.quarantine.lock().unread.unrepaired_copies.retain(|key| key.owner() != Some(owner));
     }
 
     /// Make messages unfinished again by the word of a replica. Return the channels that have got any.
@@ -45,10 +45,10 @@ impl Broker {
         }
         self.follow_pauses(topic, theirs);
         // First this: after a redelivery here, the replica's FINs count as outdated.
-        self.close_finished_gaps(topic, theirs);
+        self.broker.repairs().close_finished_gaps(topic, theirs);
 
         let mut stored = theirs.present.difference(&theirs.deleted_here);
-        stored.remove(0, self.deleted_below(topic.name()));
+        stored.remove(0, self.broker.deleted_below(topic.name()));
         for (name, described) in &theirs.channels {
             let unfinished = stored.difference(&described.finished);
             if unfinished.is_empty() || (topic.channel(name.as_str()).is_none() && is_deleted(name)) {
@@ -86,7 +86,7 @@ impl Broker {
             let by_cause = described.dead.iter().map(|(cause, dead)| (*cause, dead.intersection(numbers)));
             return channel.add_dead_letters(channel, &by_cause.collect());
         }
-        let wall = self.clock().wall();
+        let wall = self.broker.clock().wall();
         let due = described.inherited.overlapping(0, u64::MAX).filter(|(.., due)| *due <= wall);
         let due = RangeSet::from_iter(due.map(|(first, end, _)| (first, end))).union(delivered(described));
         channel.redeliver_now(&numbers.intersection(&due));
@@ -95,7 +95,7 @@ impl Broker {
 
     /// Pause and resume like a replica that knows every change of the topic.
     fn follow_pauses(&self, topic: &Arc<Topic>, theirs: &Description) {
-        if topic.last_change() > theirs.change.min(self.shared().recovered_change) {
+        if topic.replication().last_change() > theirs.change.min(self.broker.shared().recovered_change) {
             return;
         }
         if topic.stats().paused != theirs.is_paused {

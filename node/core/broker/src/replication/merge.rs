@@ -28,14 +28,14 @@ use super::description::Description;
 use crate::{
     channel::Channel,
     log::{chunk::Chunk, rest},
-    registry::Broker,
+    replication::{description::Outgoing, replicas::ReplicaStore},
     topic::Topic,
 };
 
 /// Most spans to write for one record, whatever number another node names. They cover more messages than any topic has.
 const SPANS_MAX: usize = 4096;
 
-impl Broker {
+impl Outgoing<'_> {
     /// Apply what happened to a topic at another node. `is_deleted` tells which channels must not come back.
     ///
     /// # Errors
@@ -47,12 +47,12 @@ impl Broker {
         is_deleted: impl Fn(&ChannelName) -> bool,
     ) -> Result<(), Refused> {
         rest::yield_after(theirs.channels.values().map(|channel| channel.finished.entries()).sum()).await;
-        topic.number_above(theirs.next).await?;
+        topic.replication().number_above(theirs.next).await?;
         // What is queued here below may count as a new replay, which must not discredit this very description.
-        let ours = topic.known_replays();
+        let ours = topic.replication().known_replays();
         for (name, channel) in theirs.channels.iter().filter(|(name, _)| !is_dead_letter_channel(name)) {
             let finished = channel.finished.difference(&channel.redeliveries.iter().collect());
-            topic.finish_elsewhere(
+            topic.replication().finish_elsewhere(
                 name,
                 &finished,
                 &theirs.dead_letters(topic.name(), name),
@@ -60,8 +60,8 @@ impl Broker {
             );
         }
 
-        let mut resumed = self.reopen(topic, theirs, &is_deleted)?;
-        resumed.extend(self.resume_replays(topic, theirs, is_deleted).await?);
+        let mut resumed = self.broker.replicas().reopen(topic, theirs, &is_deleted)?;
+        resumed.extend(self.broker.failovers().resume_replays(topic, theirs, is_deleted).await?);
         self.learn_leases(topic, theirs, &ours);
         // A redriven message must be safe in its channel before it leaves the dead letters. An interrupted merge may have queued it.
         let has_redriven = |name| is_dead_letter_channel(name) && !theirs.redriven(name).is_empty();
@@ -69,11 +69,11 @@ impl Broker {
             self.wait_until_written(topic).await?;
         }
         for (name, channel) in theirs.channels.iter().filter(|(_, channel)| !channel.removed.is_empty()) {
-            let _moving = self.moving.lock().await;
+            let _moving = self.broker.moving.lock().await;
             // A redriven message that is not in its channel here is a dead letter again.
             let dead_again = theirs.redriven(name).difference(&held_by_source(topic, name));
             let outdated = theirs.missed_there(&ours, name);
-            topic.finish_elsewhere(
+            topic.replication().finish_elsewhere(
                 name,
                 &channel.removed.difference(&dead_again).difference(&outdated),
                 &DeadLetters::new(),
@@ -85,16 +85,16 @@ impl Broker {
 
     /// Wait until what the topic's channels have queued is on disk.
     pub(super) async fn wait_until_written(&self, topic: &Topic) -> Result<(), Refused> {
-        self.settled(self.barrier()).await?;
+        self.broker.settled(self.broker.barrier()).await?;
         // The topic may have been reloaded before that was written.
         if topic.is_closed() { Err(Refused::Exiting) } else { Ok(()) }
     }
 
     /// Go on with the leases and delays that another node has served.
     fn learn_leases(&self, topic: &Topic, theirs: &Description, ours: &ByChannel) {
-        let clock = self.clock();
-        let (wall, lead) = (clock.wall(), self.shared().lead_of(topic.key()));
-        let is_returning = !topic.key().is_replica() && self.holds_back();
+        let clock = self.broker.clock();
+        let (wall, lead) = (clock.wall(), self.broker.shared().lead_of(topic.key()));
+        let is_returning = !topic.key().is_replica() && self.broker.leases().holds_back();
         for (name, described) in &theirs.channels {
             let Some(channel) = topic.channel(name.as_str()) else { continue };
             let mut news = channel.without_known_delays(&described.delivered);
@@ -108,10 +108,27 @@ impl Broker {
         }
     }
 
+    /// What this node must not finish, even if the other one calls it finished.
+    fn not_finished_here(&self, key: &TopicKey, channel: &str, theirs: &Description) -> RangeSet {
+        let Ok(name) = ChannelName::new(channel) else { return RangeSet::from_iter([(0, u64::MAX)]) };
+        let served = self
+            .broker
+            .served
+            .get(key.as_str())
+            .map(|topic| topic.replication().known_replays())
+            .unwrap_or_default();
+        let copied = self.broker.replicas.lock().known_replays(key);
+        let replayed = theirs.missed_there(&served, &name).union(theirs.missed_there(&copied, &name));
+        let dead = theirs.dead_letters(key.name(), &name).into_values();
+        dead.chain([theirs.redriven(&name)]).fold(replayed, RangeSet::union)
+    }
+}
+
+impl ReplicaStore<'_> {
     /// Turn the descriptions in `chunk` into records for this node's replicas: topics and channels that it lacks, the
     /// replays that it has missed, and finished messages, including those that it has yet to fetch.
     /// `is_wanted` gets the owner, topic and channel.
-    pub fn replica_news(&self, chunk: &Chunk, is_wanted: impl Fn(u64, &str, &str) -> bool) -> Option<Chunk> {
+    pub fn news(&self, chunk: &Chunk, is_wanted: impl Fn(u64, &str, &str) -> bool) -> Option<Chunk> {
         let (mut news, described) = (AlignedBuf::default(), Description::parse(chunk));
         // A channel may have hundreds of records.
         let mut exemptions = BTreeMap::new();
@@ -123,7 +140,7 @@ impl Broker {
                 continue;
             }
             let (is_known, has_channel) = {
-                let replicas = self.replicas.lock();
+                let replicas = self.broker.replicas.lock();
                 (replicas.contains(key), channel.is_empty() || replicas.has_channel(key, channel))
             };
             let is_new = !(is_known && has_channel);
@@ -134,7 +151,7 @@ impl Broker {
             };
             let exempt = &*exemptions
                 .entry((topic, channel))
-                .or_insert_with(|| self.not_finished_here(key, channel, theirs));
+                .or_insert_with(|| self.broker.outgoing().not_finished_here(key, channel, theirs));
             let mut finished = RangeSet::default();
             match record {
                 Record::Control { op: Op::ChannelCreated { first, follows: true }, number, .. } => {
@@ -158,7 +175,7 @@ impl Broker {
             }
             // Each handshake repeats all of it, and publishers wait while it is written.
             if !finished.is_empty() {
-                finished = self.replicas.lock().without_finished(key, channel, finished);
+                finished = self.broker.replicas.lock().without_finished(key, channel, finished);
             }
             // The numbers of a node begin far from 0. The highest ones are those that stand for messages.
             let end = finished.iter().last().map_or(0, |(_, end)| end);
@@ -171,19 +188,9 @@ impl Broker {
         for (key, theirs) in &described {
             let is_wanted =
                 |channel: &str| key.owner().is_some_and(|it| is_wanted(it, key.name().as_str(), channel));
-            self.put_missed_replays(key, theirs, chunk, is_wanted, &mut news);
+            self.broker.failovers().put_missed_replays(key, theirs, chunk, is_wanted, &mut news);
         }
         (!news.as_slice().is_empty()).then(|| Chunk { stamp: chunk.stamp, records: news.freeze() })
-    }
-
-    /// What this node must not finish, even if the other one calls it finished.
-    fn not_finished_here(&self, key: &TopicKey, channel: &str, theirs: &Description) -> RangeSet {
-        let Ok(name) = ChannelName::new(channel) else { return RangeSet::from_iter([(0, u64::MAX)]) };
-        let served = self.served.get(key.as_str()).map(|topic| topic.known_replays()).unwrap_or_default();
-        let copied = self.replicas.lock().known_replays(key);
-        let replayed = theirs.missed_there(&served, &name).union(theirs.missed_there(&copied, &name));
-        let dead = theirs.dead_letters(key.name(), &name).into_values();
-        dead.chain([theirs.redriven(&name)]).fold(replayed, RangeSet::union)
     }
 }
 

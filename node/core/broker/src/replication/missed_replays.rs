@@ -13,9 +13,9 @@ use bruit_journal::{
 use bruit_wire::TopicKey;
 
 use super::description::Description;
-use crate::{log::chunk::Chunk, registry::Broker};
+use crate::{log::chunk::Chunk, registry::Broker, replication::failover::Failovers};
 
-impl Broker {
+impl Failovers<'_> {
     /// Append the records that make the messages of missed replays as unfinished here as they are there. `theirs` is the
     /// description of `key` in `chunk`.
     pub(super) fn put_missed_replays(
@@ -26,12 +26,15 @@ impl Broker {
         is_wanted: impl Fn(&str) -> bool,
         out: &mut AlignedBuf,
     ) {
-        let ours = self.replicas.lock().known_replays(key);
+        let ours = self.broker.replicas.lock().known_replays(key);
         let mut learnt = known_replays::ByChannel::new();
         for (name, described) in &theirs.channels {
             let (topic, channel) = (key.as_str(), name.as_str());
             let missed = theirs.missed_here(&ours, name);
-            if missed.is_empty() || !is_wanted(channel) || !self.replicas.lock().has_channel(key, channel) {
+            if missed.is_empty()
+                || !is_wanted(channel)
+                || !self.broker.replicas.lock().has_channel(key, channel)
+            {
                 continue;
             }
 
@@ -53,15 +56,17 @@ impl Broker {
 
     /// Entries for those of `numbers` that a channel of a copy has finished. A scheduled message keeps its time.
     fn to_reopen(&self, key: &TopicKey, channel: &str, numbers: &RangeSet) -> Vec<Redelivery> {
-        let finished = self.replicas.lock().finished(key, channel).intersection(numbers);
+        let finished = self.broker.replicas.lock().finished(key, channel).intersection(numbers);
         let mut entries = Vec::from_iter(finished.spans().map(|span| Redelivery { span, due: 0 }));
-        for run in self.replica_runs(key).into_iter().filter(|run| run.due > 0) {
+        for run in self.broker.replicas().replica_runs(key).into_iter().filter(|run| run.due > 0) {
             entries.extend(parts_among(Redelivery { span: run.span, due: run.due }, &finished));
         }
         entries
     }
+}
 
-    /// The owners to whose copies these [news](Self::replica_news) bring a replay. Their served topics have to be made anew.
+impl Broker {
+    /// The owners to whose copies these [news](crate::ReplicaStore::news) bring a replay. Their served topics have to be made anew.
     pub fn owners_with_new_replays(news: &Chunk) -> impl Iterator<Item = u64> {
         news.walk().filter_map(|record| match record {
             Record::Redelivered { topic, redeliveries, .. }

@@ -46,29 +46,43 @@ impl Stored for Restored {
     }
 
     fn moved(&self, _: u64, run: Run) {
-        self.topic.restore(run, &self.finished);
+        self.topic.replication().restore(run, &self.finished);
     }
 }
 
+/// Finds the messages that the disk has lost, and takes them back from other nodes.
+#[derive(Debug, Clone, Copy)]
+pub struct Repairs<'a> {
+    pub(crate) broker: &'a Broker,
+}
+
 impl Broker {
+    /// Finds the messages that the disk has lost, and takes them back from other nodes.
+    pub const fn repairs(&self) -> Repairs<'_> {
+        Repairs { broker: self }
+    }
+}
+
+impl Repairs<'_> {
     /// The messages of one of this node's topics to fetch from a replica: lost ones, and gaps in the history.
     pub async fn missing_from_topic(&self, topic: &Topic, theirs: &mut Description) -> RangeSet {
         // If the journal cannot be written, neither can what is fetched.
-        drop(topic.number_above(theirs.next).await);
-        if self.has_deleted_earlier_lives(topic.name()) {
-            topic.give_up_earlier_lives();
+        drop(topic.replication().number_above(theirs.next).await);
+        if self.broker.has_deleted_earlier_lives(topic.name()) {
+            topic.replication().give_up_earlier_lives();
         }
         // What has given way for lack of space would only fill the disk again, and a full disk has to get the backlog first.
-        let is_asked_for = self.policies().history(topic.name().as_str()).is_some();
-        let has_given_way = self.is_disk_full() || (!is_asked_for && self.evictions.lock().has_hit_own);
+        let is_asked_for = self.broker.policies().history(topic.name().as_str()).is_some();
+        let has_given_way = self.broker.intake().is_disk_full()
+            || (!is_asked_for && self.broker.evictions.lock().has_hit_own);
         let worth_fetching = if has_given_way { theirs.backlog() } else { theirs.present.clone() };
         self.close_gaps_except(topic, theirs, &worth_fetching);
 
         let mut useful = theirs.redeliveries();
-        if self.room_for_history().await > 0 {
-            useful.extend(topic.retained().await.iter().next().map(|(first, _)| (first, u64::MAX)));
+        if self.broker.room_for_history().await > 0 {
+            useful.extend(topic.history().retained().await.iter().next().map(|(first, _)| (first, u64::MAX)));
         }
-        useful.remove(0, self.deleted_below(topic.name()));
+        useful.remove(0, self.broker.deleted_below(topic.name()));
         let (gaps, mut missing) = topic.with_tail(|tail| {
             let gaps = tail.gaps(0..tail.mark());
             let gaps = gaps.intersection(&useful).intersection(&theirs.present).difference(&tail.lost);
@@ -96,38 +110,43 @@ impl Broker {
         let dead =
             theirs.channels.values().flat_map(|channel| channel.dead.values().flat_map(RangeSet::iter));
         let wanted: RangeSet = dead.chain(wanted.iter()).collect();
-        let ours = topic.known_replays();
-        let finished = topic.close_gaps(|name| theirs.finished_since(&ours, name).difference(&wanted));
-        self.quarantine.lock().note_finished(topic.key(), &finished);
+        let ours = topic.replication().known_replays();
+        let finished =
+            topic.replication().close_gaps(|name| theirs.finished_since(&ours, name).difference(&wanted));
+        self.broker.quarantine.lock().note_finished(topic.key(), &finished);
     }
 
     /// The numbers of the newest messages that one of this node's topics stores, as first and end.
     pub fn newest_numbers(&self, topic: &str) -> Option<(u64, u64)> {
-        self.topic(topic)?.with_tail(|tail| tail.runs().last().map(|run| (run.span.first, run.span.end())))
+        self.broker
+            .topic(topic)?
+            .with_tail(|tail| tail.runs().last().map(|run| (run.span.first, run.span.end())))
     }
 
     /// The numbers for which this node cannot account, if an earlier life has given them to messages of a topic.
     pub fn unknown_of_earlier_lives(&self, topic: &str) -> RangeSet {
-        let name = TopicName::new(topic).ok().filter(|name| !self.has_deleted_earlier_lives(name));
+        let name = TopicName::new(topic).ok().filter(|name| !self.broker.has_deleted_earlier_lives(name));
         let Some(name) = name else { return RangeSet::default() };
         let all = || RangeSet::from_iter([(0, u64::MAX)]);
-        let mut unknown = self.topic(topic).map_or_else(all, |topic| topic.unknown_of_earlier_lives());
-        unknown.remove(0, self.deleted_below(&name).max(self.deleted_before_start()));
+        let mut unknown =
+            self.broker.topic(topic).map_or_else(all, |topic| topic.replication().unknown_of_earlier_lives());
+        unknown.remove(0, self.broker.deleted_below(&name).max(self.broker.deleted_before_start()));
         unknown
     }
 
     /// The messages of a replica to fetch from another replica.
     pub async fn missing_from_replica(&self, key: &TopicKey, theirs: &Description) -> RangeSet {
-        let mut useful = self.worth_having(key);
+        let mut useful = self.broker.replicas().worth_having(key);
         // Each fetch restarts the other streams. Two replicas that still have expired history would take turns for ever.
-        let given_up = self.history_given_up.lock().get(key).copied().unwrap_or(0);
-        let given_up = if self.room_for_history().await > 0 { given_up } else { u64::MAX };
+        let given_up = self.broker.history_given_up.lock().get(key).copied().unwrap_or(0);
+        let given_up = if self.broker.room_for_history().await > 0 { given_up } else { u64::MAX };
         useful.remove(0, given_up);
-        useful.extend(self.replicas.lock().unfinished(key, 0, given_up).iter());
+        useful.extend(self.broker.replicas.lock().unfinished(key, 0, given_up).iter());
         useful.extend(theirs.redeliveries().iter());
         // The replica's index still lists what the served topic has found damaged.
-        let damaged = self.served.get(key.as_str()).map(|topic| topic.with_tail(|tail| tail.damaged.clone()));
-        let replicas = self.replicas.lock();
+        let damaged =
+            self.broker.served.get(key.as_str()).map(|topic| topic.with_tail(|tail| tail.damaged.clone()));
+        let replicas = self.broker.replicas.lock();
         if !replicas.contains(key) {
             return RangeSet::default();
         }
@@ -137,9 +156,9 @@ impl Broker {
 
     /// Make a topic that this node has lost, since another node has messages of it.
     pub fn topic_lost(&self, name: &TopicName) -> Option<Arc<Topic>> {
-        let topic = self.topic_or_new(name, true).ok()?;
+        let topic = self.broker.topic_or_new(name, true).ok()?;
         let has_channels = !topic.channels().is_empty();
-        let first = self.deleted_below(name);
+        let first = self.broker.deleted_below(name);
         topic.with_tail(|tail| tail.lose_from(first, has_channels));
         Some(topic)
     }
@@ -153,7 +172,7 @@ impl Broker {
         theirs: &Description,
         deleted_ms: impl Fn(Option<&ChannelName>) -> u64,
     ) -> Ticket {
-        let ours = topic.known_replays();
+        let ours = topic.replication().known_replays();
         let finished = theirs.channels.keys().map(|name| (name.clone(), theirs.finished_since(&ours, name)));
         let mut finished: Finished = finished.collect();
         // The replica knows neither ephemeral channels nor the newest ones. One of dead letters gets only what it had there.
@@ -168,7 +187,7 @@ impl Broker {
         }
         let restored = Arc::new(Restored { topic: Arc::clone(topic), finished });
         let records = Walk::new(&chunk.records, chunk.stamp, 0);
-        let (floor, deleted_ms) = (self.deleted_before_start(), deleted_ms(None));
+        let (floor, deleted_ms) = (self.broker.deleted_before_start(), deleted_ms(None));
         let moves = records.filter_map(|found| match found {
             // The journal does not say which topic its floor is of, and a clock may be wrong. Together they are proof enough.
             Found::Record { record: Record::Messages { span, frames, .. }, .. }
@@ -179,7 +198,7 @@ impl Broker {
             }
             Found::Record { record: Record::Messages { span, due, frames, .. }, .. } => {
                 if !topic.is_reserved() {
-                    self.fetched_back.fetch_add(span.count.into(), Ordering::Relaxed);
+                    self.broker.fetched_back.fetch_add(span.count.into(), Ordering::Relaxed);
                 }
                 let topic = Arc::clone(&restored) as _;
                 // With a due time, cursors pass over them.
@@ -187,17 +206,17 @@ impl Broker {
             }
             _ => None,
         });
-        self.commits().relocate(moves.collect())
+        self.broker.commits().relocate(moves.collect())
     }
 
     /// Whether a channel has been [extended](Topic::extend_channel) since the last call. Replicas may lack what it got.
     pub fn take_backdated(&self) -> bool {
-        self.shared().has_backdated.swap(false, Ordering::Relaxed)
+        self.broker.shared().has_backdated.swap(false, Ordering::Relaxed)
     }
 
     /// Take the owners whose streams have to begin again, so that both ends compare what they have. `None` is this node.
     pub fn take_resync_requests(&self) -> BTreeSet<Option<u64>> {
-        std::mem::take(&mut self.shared().resyncs.lock())
+        std::mem::take(&mut self.broker.shared().resyncs.lock())
     }
 }
 

@@ -17,7 +17,7 @@ use bruit_journal::{
 use bruit_wire::ChannelName;
 
 use super::description::{ChannelDescription, Description};
-use crate::{channel::Channel, registry::Broker, topic::Topic};
+use crate::{channel::Channel, replication::failover::Failovers, topic::Topic};
 
 /// What a channel has to take over from the other node.
 struct Rest<'a> {
@@ -29,7 +29,7 @@ struct Rest<'a> {
     adopted: &'a KnownReplays,
 }
 
-impl Broker {
+impl Failovers<'_> {
     /// Return the channels that have got messages.
     pub(super) async fn resume_replays(
         &self,
@@ -48,7 +48,7 @@ impl Broker {
         if rests.iter().any(has_dead_letters) {
             // An id also stands for the messages of its replay that have died, so those reach the disk first.
             resumed.extend(rests.into_iter().filter(has_dead_letters).filter_map(resume));
-            self.wait_until_written(topic).await?;
+            self.broker.outgoing().wait_until_written(topic).await?;
             rests = self.rests(topic, theirs, &is_deleted)?;
         }
         resumed.extend(rests.into_iter().filter_map(resume));
@@ -121,7 +121,7 @@ impl Broker {
             inherited.overlapping(0, u64::MAX).for_each(|(first, end, time)| due.set(first, end, time));
         }
         // Damage may have taken the messages of a replay, and left its id.
-        if !self.is_in_doubt(topic.key()) {
+        if !self.broker.replicas().is_in_doubt(topic.key()) {
             let known = theirs.missed_here(&ByChannel::new(), name).difference(unheard);
             known.iter().for_each(|(first, end)| due.remove(first, end));
         }
@@ -154,7 +154,7 @@ impl Broker {
         let mut set = |(first, end), time| {
             replayed.within(first, end).for_each(|(first, end)| due.set(first, end, time))
         };
-        let wall = self.clock().wall_without_lead();
+        let wall = self.broker.clock().wall_without_lead();
 
         if is_dead_letter_channel(name) {
             for (cause, dead) in &described.dead {

@@ -76,7 +76,7 @@ async fn look_at_all(broker: &Broker, ahead: &mut BTreeMap<u64, Ahead>) {
         return ahead.clear();
     }
     let before = std::mem::take(ahead);
-    for topic in broker.topics().chain(broker.failover_topics()) {
+    for topic in broker.topics().chain(broker.failovers().topics()) {
         for channel in topic.channels().iter().filter(|channel| channel.has_bounds()) {
             let known = before.get(&channel.number()).filter(|known| known.look_at > Instant::now());
             if let Some(known) = known.filter(|known| channel.next_in_line() == Some(known.first)) {
@@ -144,7 +144,7 @@ impl Broker {
 
         // Time alone changes the ruling too, so channels may have gone by either.
         if ruling != last_ruling || ruling != before.on_dropping(shared.clock.now()) {
-            let topics = self.topics().chain(self.failover_topics());
+            let topics = self.topics().chain(self.failovers().topics());
             topics.flat_map(|topic| topic.channels()).for_each(|channel| channel.follow_standing());
         }
     }
@@ -155,9 +155,9 @@ impl Broker {
         let mut sifted = Sifted::default();
         for topic in topics.iter().filter(|topic| policy.matches_topic(topic.name().as_str())).take(SIFTED.0)
         {
-            let first = topic.last(SIFTED.1);
+            let first = topic.messages().last(SIFTED.1);
             // What cannot be read says nothing.
-            let last = topic.browse(first, usize::MAX, SIFTED.2).await.unwrap_or_default();
+            let last = topic.messages().browse(first, usize::MAX, SIFTED.2).await.unwrap_or_default();
             for message in last.messages.iter().filter_map(|(_, frame)| MessageView::parse_frame(frame)) {
                 sifted.messages += 1;
                 sifted.fit += u64::from(only.fits(message.content()));
@@ -215,7 +215,7 @@ impl Topic {
         let mut from = [needed; 2];
         for (from, keep) in from.iter_mut().zip([before, after]) {
             if let Some((keep, window)) = keep {
-                *from = self.kept_with(keep, window).await.min(needed);
+                *from = self.history().kept_with(keep, window).await.min(needed);
             }
         }
         let ranges = self.with_tail(|tail| tail.existing(from[0]..from[1].max(from[0])));
@@ -246,11 +246,11 @@ impl Topic {
             };
         }
         // Mostly nothing is too old, which costs one look.
-        let published = self.published_ms(first).await;
+        let published = self.messages().published_ms(first).await;
         if met.is_none() && published.is_none_or(|published| (lowest.stamp..=now).contains(&published)) {
             return nothing;
         }
-        let end = self.came_before(first, lowest.stamp).await;
+        let end = self.positions().came_before(first, lowest.stamp).await;
         Age { end, is_ahead: end == first && published > Some(now), ..nothing }
     }
 }

@@ -88,11 +88,11 @@ pub(crate) async fn build(broker: &Broker, replay_from: u64) -> Checkpoint {
             tokio::task::yield_now().await;
         }
     }
-    for name in broker.replica_keys() {
+    for name in broker.replicas().keys() {
         for (channel, known) in broker.replicas.lock().known_replays(&name) {
             encoded.set_replays(name.as_str(), &channel, known);
         }
-        if let Some(state) = broker.replica_state(&name) {
+        if let Some(state) = broker.replicas().state(&name) {
             encoded.push(&state);
         }
         tokio::task::yield_now().await;

@@ -222,7 +222,7 @@ impl Committer {
         match &outcome {
             Ok(()) => {
                 self.publish(&mut written);
-                self.broker.apply_to_replicas(&kept, std::mem::take(&mut written.served));
+                self.broker.replicas().apply_to_replicas(&kept, std::mem::take(&mut written.served));
             }
             Err(_) => self.give_back(&mut written),
         }

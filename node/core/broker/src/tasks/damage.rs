@@ -19,6 +19,7 @@ use crate::{
     log::commits::{Move, Stored},
     quarantine::{Owed, Quarantine, Quarantined},
     registry::Broker,
+    replication::restore::Repairs,
     topic::Topic,
 };
 
@@ -49,14 +50,14 @@ async fn keep_retrying(broker: &Arc<Broker>, added: &Notify) {
     loop {
         added.notified().await;
         let mut pause = RETRY.first;
-        while !broker.still_quarantined().is_empty() {
+        while !broker.repairs().still_quarantined().is_empty() {
             if timeout(pause, added.notified()).await.is_ok() {
                 pause = RETRY.first;
                 continue;
             }
             pause = RETRY.after(pause);
             broker.shared().store.retry_bad_blocks().await;
-            for entry in broker.still_quarantined() {
+            for entry in broker.repairs().still_quarantined() {
                 take_back(broker, &entry).await;
             }
         }
@@ -98,11 +99,11 @@ fn forget(broker: &Broker, log: &Log, run: &Run) {
     let (was_indexed, owed) = match log {
         Log::Own(topic) => {
             let owed = owed(topic, run);
-            (topic.forget_unread(run, &[]), Some(owed))
+            (topic.replication().forget_unread(run, &[]), Some(owed))
         }
         Log::Copy(key) => {
             if let Some(served) = broker.served.get(key.as_str()) {
-                served.note_unread(run, &[]);
+                served.replication().note_unread(run, &[]);
             }
             (broker.replicas.lock().forget_damaged(key, run.segment, run.span), None)
         }
@@ -131,7 +132,7 @@ fn numbers_of(run: &Run) -> RangeSet {
 fn owed(topic: &Topic, run: &Run) -> Owed {
     let numbers = numbers_of(run);
     let mut unfinished: RangeSet = numbers.within(topic.with_tail(|tail| tail.mark()), u64::MAX).collect();
-    unfinished.extend(topic.waiting().intersection(&numbers).iter());
+    unfinished.extend(topic.unclaimed().numbers().intersection(&numbers).iter());
     let mut finished = BTreeMap::new();
     for channel in topic.channels() {
         let done = channel.finished_among(&numbers);
@@ -175,18 +176,20 @@ impl Stored for Returning {
     }
 
     fn is_closed(&self) -> bool {
-        self.broker.absent_of(&self.entry).is_empty()
+        self.broker.repairs().absent_of(&self.entry).is_empty()
     }
 
     fn moved(&self, _: u64, run: Run) {
         let topic = self.broker.topic_here(self.key().as_str());
         match (&self.entry.owed, topic) {
-            (Some(owed), Some(topic)) if topic.number() == owed.topic => topic.restore(run, &owed.finished),
+            (Some(owed), Some(topic)) if topic.number() == owed.topic => {
+                topic.replication().restore(run, &owed.finished)
+            }
             (Some(_), _) => {}
             (None, served) => {
                 self.broker.replicas.lock().restore(self.key(), run);
                 if let Some(topic) = served {
-                    topic.restore(run, &self.broker.finished_in_replica(self.key()));
+                    topic.replication().restore(run, &self.broker.outgoing().finished_in_replica(self.key()));
                 }
                 self.broker.shared().request_resync(self.key());
             }
@@ -194,40 +197,40 @@ impl Stored for Returning {
     }
 }
 
-impl Broker {
+impl Repairs<'_> {
     /// How many unfinished messages lie in bad blocks, and have yet to come back from there or from another node.
     /// A segment that the start could not read whole counts for one, while it may have the only copy of any.
     pub fn unreadable_messages(&self) -> u64 {
         let known: u64 = self.still_quarantined().iter().map(|entry| self.unfinished_of(entry).count()).sum();
-        let unread = &self.quarantine.lock().unread;
+        let unread = &self.broker.quarantine.lock().unread;
         // Each node that has ever retired leaves events, and will not be heard again.
         let is_repaired = unread.are_own_repaired
-            && unread.unrepaired_copies.iter().all(|key| self.is_reserved(key.name().as_str()));
+            && unread.unrepaired_copies.iter().all(|key| self.broker.is_reserved(key.name().as_str()));
         known + if is_repaired { 0 } else { unread.segments.len() as u64 }
     }
 
     /// Note whether damage has been found, perhaps before this start, and not dismissed. Even a lone node then scrubs.
     pub fn note_open_damage(&self, is_open: bool) {
-        self.quarantine.lock().has_open_damage = is_open;
+        self.broker.quarantine.lock().has_open_damage = is_open;
     }
 
     /// Stop waiting for bad blocks to become readable. Other nodes can still send the messages.
     pub fn give_up_unreadable(&self) {
-        *self.quarantine.lock() = Quarantine::default();
+        *self.broker.quarantine.lock() = Quarantine::default();
     }
 
     /// End the quarantine of what is back or no longer needed, and return the rest.
     pub(super) fn still_quarantined(&self) -> Vec<Quarantined> {
-        let entries = &mut self.quarantine.lock().entries;
+        let entries = &mut self.broker.quarantine.lock().entries;
         entries.retain(|entry| self.is_missing_from_history(entry) || !self.unfinished_of(entry).is_empty());
         entries.clone()
     }
 
     /// Whether a topic that this node serves retains history, and still lacks some of the messages.
     fn is_missing_from_history(&self, entry: &Quarantined) -> bool {
-        let is_served = entry.owed.is_some() || self.served.get(entry.key.as_str()).is_some();
+        let is_served = entry.owed.is_some() || self.broker.served.get(entry.key.as_str()).is_some();
         is_served
-            && self.policies().history(entry.key.name().as_str()).is_some()
+            && self.broker.policies().history(entry.key.name().as_str()).is_some()
             && !self.absent_of(entry).is_empty()
     }
 
@@ -235,10 +238,10 @@ impl Broker {
     fn absent_of(&self, Quarantined { key, run, owed }: &Quarantined) -> RangeSet {
         let absent = match owed {
             Some(owed) => {
-                let topic = self.topic(key.as_str()).filter(|topic| topic.number() == owed.topic);
+                let topic = self.broker.topic(key.as_str()).filter(|topic| topic.number() == owed.topic);
                 topic.map(|topic| topic.with_tail(|tail| tail.wanted_back(run.span)))
             }
-            None => self.replica_present(key).map(|present| numbers_of(run).difference(&present)),
+            None => self.broker.replicas().present(key).map(|present| numbers_of(run).difference(&present)),
         };
         absent.unwrap_or_default()
     }
@@ -247,7 +250,7 @@ impl Broker {
         let Quarantined { key, run, owed } = entry;
         let unfinished = match owed {
             Some(owed) => owed.unfinished.clone(),
-            None => self.replicas.lock().unfinished(key, run.span.first, run.span.end()),
+            None => self.broker.replicas.lock().unfinished(key, run.span.first, run.span.end()),
         };
         self.absent_of(entry).intersection(&unfinished)
     }

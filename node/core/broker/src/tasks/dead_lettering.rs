@@ -69,7 +69,8 @@ async fn filter_failed(topic: &Topic, channel: &Channel) -> io::Result<DeadLette
 
     let (mut wanted, mut withheld) = (RangeSet::default(), RangeSet::default());
     let (all, mut count, mut end) = (Selector::default(), 0, 0);
-    let search = topic.search(&unread, &all, ROUND, |sequence, frame| {
+    let history = topic.history();
+    let search = history.search(&unread, &all, ROUND, |sequence, frame| {
         let content = MessageView::parse_frame(&frame).map(|it| it.content()).unwrap_or_default();
         let kind = if filter.withholds(&frame, content) { &mut withheld } else { &mut wanted };
         (count, end) = (count + 1, sequence + 1);
@@ -107,7 +108,7 @@ async fn dead_letter(
     let is_first = dead_channel.unfinished() == 0;
     dead_channel.add_dead_letters(channel, failed);
     let all: RangeSet = failed.values().flat_map(RangeSet::iter).collect();
-    let count = broker.finish_moved(channel, &dead_channel, &all).await?;
+    let count = broker.dead_letters().finish_moved(channel, &dead_channel, &all).await?;
     let why: Vec<&str> = failed.keys().map(|cause| cause.name()).collect();
     let (topic, channel, why) = (topic.name(), channel.name(), why.join(", "));
     if is_first {
@@ -119,7 +120,20 @@ async fn dead_letter(
     Ok(count)
 }
 
+/// Moves messages into the dead letters of a channel, and out again.
+#[derive(Debug, Clone, Copy)]
+pub struct DeadLettering<'a> {
+    pub(crate) broker: &'a Broker,
+}
+
 impl Broker {
+    /// Moves messages into the dead letters of a channel, and out again.
+    pub const fn dead_letters(&self) -> DeadLettering<'_> {
+        DeadLettering { broker: self }
+    }
+}
+
+impl DeadLettering<'_> {
     /// Make a dead letter of a message that waits in a channel, as if a consumer had rejected it.
     ///
     /// # Errors
@@ -129,15 +143,15 @@ impl Broker {
         (from, dead): (&Arc<Channel>, &Arc<Channel>),
         sequence: u64,
     ) -> Result<(), Refused> {
-        let _moving = self.moving.lock().await;
+        let _moving = self.broker.moving.lock().await;
         let ranges = from.idle(&RangeSet::from_iter([(sequence, sequence + 1)]));
         dead.add_dead_letters(from, &DeadLetters::from([(Cause::Requeued, ranges.clone())]));
         self.finish_moved(from, dead, &ranges).await.map(drop)
     }
 
     /// Wait until the messages that have failed for the last time are dead letters, or could not be moved.
-    pub async fn dead_letters_moved(&self) {
-        let topics = self.topics().chain(self.failover_topics());
+    pub async fn moved(&self) {
+        let topics = self.broker.topics().chain(self.broker.failovers().topics());
         let channels = Vec::from_iter(topics.flat_map(|topic| topic.channels()));
         for channel in channels {
             while channel.is_failing() {
@@ -166,7 +180,7 @@ impl Broker {
         to: &Arc<Channel>,
         ranges: &RangeSet,
     ) -> Result<u64, Refused> {
-        self.settled(self.barrier()).await?;
+        self.broker.settled(self.broker.barrier()).await?;
         if to.is_deleted() {
             return Err(Refused::Failed("the other channel was deleted".into()));
         }
@@ -186,8 +200,8 @@ impl Broker {
         rate: u64,
         dry: bool,
     ) -> io::Result<Picked> {
-        let (ranges, next_ms) = topic.select(wanted).await?;
-        let _moving = self.moving.lock().await;
+        let (ranges, next_ms) = topic.history().select(wanted).await?;
+        let _moving = self.broker.moving.lock().await;
         let ranges = from.idle(&ranges);
         let messages = if dry {
             ranges.count()

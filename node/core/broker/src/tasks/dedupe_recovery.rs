@@ -10,7 +10,7 @@ use bruit_journal::{
 use bruit_policy::{Dedupe, Gate};
 use bruit_wire::nsq::{self, MessageView};
 
-use crate::{log::dedupe::Mark, registry::Broker, shared::Shared, topic::Topic};
+use crate::{log::dedupe::Mark, shared::Shared, tasks::key_expiry::DedupeKeys, topic::Topic};
 
 /// Bytes of the journal to read at once.
 const READ: usize = 4 * 1024 * 1024;
@@ -28,7 +28,7 @@ struct Recovery {
 }
 
 impl Shared {
-    /// See [`Broker::key_doubt`].
+    /// See [`DedupeKeys::doubt`](crate::DedupeKeys::doubt).
     pub(crate) fn key_doubt(&self, within: u64) -> u64 {
         let (ahead, unsure_for) = {
             let trust = self.standing.lock();
@@ -44,24 +44,24 @@ impl Shared {
     }
 }
 
-impl Broker {
+impl DedupeKeys<'_> {
     /// By how many ms keys end early whose ages were read from timestamps, under a window of `within` ms.
     ///
     /// To a clock that was behind then, they seemed too young. That shows later, when peers disagree or the clock is set forward.
     /// While no peer can tell, half of the window counts: retries come early in it, and new messages with an old key after it.
-    pub fn key_doubt(&self, within: u64) -> u64 {
-        self.shared().key_doubt(within)
+    pub fn doubt(&self, within: u64) -> u64 {
+        self.broker.shared().key_doubt(within)
     }
 
     /// Learn from the journal what was published before this start, so that repeats of it are found. Call this before publishes
     /// are taken.
     #[bruit_env::compiled_once]
-    pub async fn recover_dedupe(&self) {
-        let _still = self.cleaning.lock().await;
+    pub async fn recover(&self) {
+        let _still = self.broker.cleaning.lock().await;
         let mut topics = BTreeMap::new();
         let mut segments = BTreeMap::<u64, BTreeMap<String, Vec<Run>>>::new();
-        for topic in self.topics() {
-            let Some(policy) = self.policies().dedupe(topic.name().as_str()) else { continue };
+        for topic in self.broker.topics() {
+            let Some(policy) = self.broker.policies().dedupe(topic.name().as_str()) else { continue };
             let name = topic.key().to_string();
             for run in topic.recent_runs(policy.within).await {
                 segments.entry(run.segment).or_default().entry(name.clone()).or_default().push(run);
@@ -71,7 +71,7 @@ impl Broker {
 
         // Each segment is read once, for all topics together.
         for (segment, runs) in segments {
-            let mut scan = self.shared().store.scan(segment, runs.values().flatten().collect());
+            let mut scan = self.broker.shared().store.scan(segment, runs.values().flatten().collect());
             let mut note = |placed: Placed<'_>| {
                 if let Some((runs, recovery)) = runs.get(placed.topic).zip(topics.get_mut(placed.topic)) {
                     placed.within(runs).for_each(|record| recovery.add(&record));
@@ -187,7 +187,7 @@ impl Topic {
     /// # Errors
     /// The disk cannot be read.
     pub async fn last_ahead_ms(&self) -> io::Result<u64> {
-        let newest = self.browse(self.last(1), 1, READ).await?.messages.pop();
+        let newest = self.messages().browse(self.messages().last(1), 1, READ).await?.messages.pop();
         let newest = newest.as_ref().and_then(|(_, frame)| MessageView::parse_frame(frame));
         Ok(newest.map_or(0, |newest| self.ahead_ms(&newest)))
     }
@@ -203,7 +203,7 @@ impl Topic {
 
     /// The number at which the messages of the last `within` ms begin.
     pub async fn first_recent(&self, within: u64) -> u64 {
-        self.sequence_at(self.shared().clock.wall().saturating_sub(within)).await
+        self.positions().sequence_at(self.shared().clock.wall().saturating_sub(within)).await
     }
 }
 

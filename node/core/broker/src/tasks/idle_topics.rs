@@ -33,15 +33,15 @@ pub(crate) async fn run(broker: Arc<Broker>) {
         let before = std::mem::take(&mut seen);
         let mut idle = Vec::new();
         for topic in broker.ephemeral.walk() {
-            let has_waited_in_vain = topic.end_grace();
-            if !topic.channels().is_empty() || topic.is_held_back() || topic.awaits_link() {
+            let has_waited_in_vain = topic.broadcasts().end_grace();
+            if !topic.channels().is_empty() || topic.is_held_back() || topic.broadcasts().awaits_link() {
                 continue;
             }
             // It would have gone with its last channel. What was published since waits for the next one.
-            if has_waited_in_vain && broker.delete_topic_at(&topic, topic.unseen_from(), false) {
+            if has_waited_in_vain && broker.delete_topic_at(&topic, topic.messages().unseen_from(), false) {
                 continue;
             }
-            let end = topic.end();
+            let end = topic.messages().end();
             let looks = before.get(&(topic.number(), end)).copied().unwrap_or(0);
             seen.insert((topic.number(), end), looks.saturating_add(1));
             if looks >= LOOKS {

@@ -33,17 +33,31 @@ pub(crate) async fn run(broker: Arc<Broker>) {
     }
 }
 
+/// The keys that all topics remember for `dedupe`.
+#[derive(Debug, Clone, Copy)]
+pub struct DedupeKeys<'a> {
+    pub(crate) broker: &'a Broker,
+}
+
 impl Broker {
+    /// The keys that all topics remember for `dedupe`.
+    pub const fn dedupe(&self) -> DedupeKeys<'_> {
+        DedupeKeys { broker: self }
+    }
+}
+
+impl DedupeKeys<'_> {
     /// Begin to count keys that are remembered outside the broker.
-    pub fn hold_keys(&self) -> HeldKeys {
-        self.shared().key_room.hold()
+    pub fn hold(&self) -> HeldKeys {
+        self.broker.shared().key_room.hold()
     }
 
     /// The keys of `dedupe`, if they take most of their memory.
-    pub fn tight_keys(&self) -> Option<KeyUsage> {
-        let shared = self.shared();
+    pub fn tight(&self) -> Option<KeyUsage> {
+        let shared = self.broker.shared();
         shared.key_room.is_nearly_full().then(|| {
-            let counts = self.topics().map(|topic| (topic.keys(), topic)).filter(|(keys, _)| *keys > 0);
+            let counts =
+                self.broker.topics().map(|topic| (topic.keys(), topic)).filter(|(keys, _)| *keys > 0);
             let largest = counts.max_by_key(|(keys, _)| *keys).map(|(_, topic)| topic.name().clone());
             KeyUsage { keys: shared.key_room.keys(), limit: shared.limits.max_dedupe_keys, largest }
         })

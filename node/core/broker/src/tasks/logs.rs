@@ -17,7 +17,7 @@ pub(super) enum Log {
 impl Log {
     pub(super) fn all(broker: &Broker) -> impl Iterator<Item = Self> {
         let own = broker.topics().filter(|topic| topic.is_journalled());
-        own.map(Self::Own).chain(broker.replica_keys().map(Self::Copy))
+        own.map(Self::Own).chain(broker.replicas().keys().map(Self::Copy))
     }
 
     pub(super) fn named(broker: &Broker, key: &TopicKey) -> Option<Self> {
@@ -41,7 +41,7 @@ impl Log {
         match (self, segment) {
             (Self::Own(topic), _) => topic.with_tail(|tail| tail.runs().filter(is_meant).copied().collect()),
             (Self::Copy(key), Some(segment)) => broker.replicas.lock().runs_in(key, segment),
-            (Self::Copy(key), None) => broker.replica_runs(key),
+            (Self::Copy(key), None) => broker.replicas().replica_runs(key),
         }
     }
 }

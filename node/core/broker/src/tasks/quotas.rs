@@ -286,7 +286,7 @@ async fn history_from(broker: &Broker, policies: &Policies, log: &Log) -> Option
     let name = log.key().name().as_str();
     let (keep, topic) = match log {
         Log::Own(topic) => (policies.keep(name)?, Arc::clone(topic)),
-        Log::Copy(key) => (policies.history(name)?, broker.replica_reader(key)?),
+        Log::Copy(key) => (policies.history(name)?, broker.replicas().replica_reader(key)?),
     };
-    Some(topic.history_from(keep).await)
+    Some(topic.history().history_from(keep).await)
 }

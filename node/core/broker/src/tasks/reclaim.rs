@@ -40,6 +40,7 @@ use self::{
 use crate::{
     log::{commits::Change, rest},
     registry::Broker,
+    unheard::LateNews,
 };
 
 /// Pause between two passes, and while publishes are refused. Each checkpoint and each request of a reader ends it too.
@@ -89,7 +90,7 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
                 biased;
                 () = broker.checkpoint_written() => reclaimer.rests_until = None,
                 () = broker.shared().regrouping.requested.notified() => {}
-                () = broker.shared().env.tick(if broker.is_disk_full() { FULL_INTERVAL } else { INTERVAL }) => {}
+                () = broker.shared().env.tick(if broker.intake().is_disk_full() { FULL_INTERVAL } else { INTERVAL }) => {}
             }
             while reclaimer.pass(&broker).await {
                 tokio::task::yield_now().await;
@@ -118,18 +119,20 @@ pub(crate) async fn copy_forward(broker: Arc<Broker>, nth: usize, regroups: bool
     }
 }
 
-impl Broker {
+impl LateNews<'_> {
     /// Keep the finished messages that any of `keeps` names, for channels that this node has yet to hear of. They
     /// give way before the disk is full.
     pub fn await_channels(&self, keeps: Vec<Keep>) {
-        *self.shared().kept_for_channels.lock() = keeps;
+        *self.broker.shared().kept_for_channels.lock() = keeps;
     }
 
     /// Whether all messages are [kept for channels](Self::await_channels).
     pub fn awaits_channels(&self) -> bool {
-        self.shared().kept_for_channels.lock().contains(&Keep::default())
+        self.broker.shared().kept_for_channels.lock().contains(&Keep::default())
     }
+}
 
+impl Broker {
     /// Whether the needed messages took less space than was still free, at the last pass. What is kept just in case has to go
     /// long before the disk is full.
     pub fn has_room_to_spare(&self) -> bool {
@@ -158,7 +161,7 @@ impl Survey {
         let free = store.free_bytes().await;
         let census = Census::take(broker).await;
         // After the census, which does not count the messages that have gone into quarantine before it.
-        broker.still_quarantined();
+        broker.repairs().still_quarantined();
         let kept = broker.quarantine.lock().segments();
         written.retain(|(number, _)| !kept.contains(number));
 
@@ -167,7 +170,7 @@ impl Survey {
         broker.live_bytes.store(live, Ordering::Relaxed);
         broker.has_room_to_spare.store(live < room, Ordering::Relaxed);
         let space = match room {
-            _ if broker.is_disk_full() => Space::Full,
+            _ if broker.intake().is_disk_full() => Space::Full,
             0 => Space::Short,
             _ => Space::Plenty,
         };
@@ -211,7 +214,7 @@ impl Reclaimer {
         let rests = self.rests_until.is_some_and(|until| Instant::now() < until)
             && broker.room_for_history().await > 0;
         let is_needless = rests || shared.store.sealed_below(broker.replay_from()).is_empty();
-        if is_needless && requests.is_empty() && !broker.is_disk_full() {
+        if is_needless && requests.is_empty() && !broker.intake().is_disk_full() {
             // Drops become final all the same.
             for channel in broker.topics().flat_map(|topic| topic.channels()) {
                 channel.lowest_dropped();

@@ -15,7 +15,7 @@ use bruit_journal::{Run, store::Stretches};
 use tokio::time::sleep;
 
 use super::{damage, logs::Log};
-use crate::registry::Broker;
+use crate::{registry::Broker, replication::restore::Repairs};
 
 /// Bytes per second during a pass.
 const RATE: f64 = 8e6;
@@ -78,10 +78,10 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
 /// Read one part of all topics once. Return how many bytes that counts for.
 pub(crate) async fn pass(broker: &Broker, part: Part) -> u64 {
     // A node without replicas could mend nothing. Any other has to know of damage when its replica is back.
-    let has_replicas = broker.commits().outbox.is_on() || broker.has_holders();
+    let has_replicas = broker.commits().outbox.is_on() || broker.repairs().has_holders();
     let is_worth_it = has_replicas || broker.quarantine.lock().has_open_damage;
     let own = own_logs(broker).filter(|_| is_worth_it);
-    let logs = Vec::from_iter(own.chain(broker.replica_keys().map(Log::Copy)));
+    let logs = Vec::from_iter(own.chain(broker.replicas().keys().map(Log::Copy)));
     let mut reader = Reader::new(broker, part, RATE);
     reader.read_all(&logs).await;
     reader.bytes
@@ -91,30 +91,30 @@ fn own_logs(broker: &Broker) -> impl Iterator<Item = Log> {
     broker.topics().filter(|topic| topic.is_replicated()).map(Log::Own)
 }
 
-impl Broker {
+impl Repairs<'_> {
     /// Note whether other nodes may have copies of this one's messages, even if they are away.
     pub fn note_holders(&self, has_holders: bool) {
-        self.shared().has_holders.store(has_holders, Ordering::Relaxed);
+        self.broker.shared().has_holders.store(has_holders, Ordering::Relaxed);
     }
 
     /// Whether other nodes may have copies of this one's messages.
     pub fn has_holders(&self) -> bool {
-        self.shared().has_holders.load(Ordering::Relaxed)
+        self.broker.shared().has_holders.load(Ordering::Relaxed)
     }
 
     /// Read an owner's history and unfinished messages back now; `None` is this node. Return whether all of them are intact.
     pub async fn read_back(&self, owner: Option<u64>) -> bool {
         let logs = match owner {
-            None => Vec::from_iter(own_logs(self)),
-            Some(owner) => self.replicas_of(owner).map(Log::Copy).collect(),
+            None => Vec::from_iter(own_logs(self.broker)),
+            Some(owner) => self.broker.replicas().keys_of(owner).map(Log::Copy).collect(),
         };
         // This can take hours, in which the disk would fill if the cleaner had to wait. What that moves, it has just read.
-        let mut history = Reader::new(self, Part::History, AWAITED_RATE);
+        let mut history = Reader::new(self.broker, Part::History, AWAITED_RATE);
         history.read_all(&logs).await;
 
-        let mut backlog = Reader::new(self, Part::Backlog, AWAITED_RATE);
+        let mut backlog = Reader::new(self.broker, Part::Backlog, AWAITED_RATE);
         // What the cleaner moved meanwhile would not be read.
-        let _still = self.cleaning.lock().await;
+        let _still = self.broker.cleaning.lock().await;
         backlog.read_all(&logs).await;
         history.is_intact && backlog.is_intact
     }
@@ -176,12 +176,17 @@ impl<'a> Reader<'a> {
         match (log, self.part) {
             // Without history, few runs are not needed, and picking them out would cost more than reading them.
             (Log::Own(topic), Part::Backlog)
-                if topic.rest_after_listing() > BACKLOG_REST && !broker.copies_finished(topic.key()) =>
+                if topic.replication().rest_after_listing() > BACKLOG_REST
+                    && !broker.late_news().copies_finished(topic.key()) =>
             {
                 topic.with_tail(|tail| tail.runs().for_each(visit));
             }
             (Log::Own(topic), part) => {
-                let needed = if part == Part::Backlog { topic.backlog() } else { topic.retained().await };
+                let needed = if part == Part::Backlog {
+                    topic.replication().backlog()
+                } else {
+                    topic.history().retained().await
+                };
                 let is_needed = |run: &&Run| needed.within(run.span.first, run.span.end()).next().is_some();
                 topic.with_tail(|tail| tail.runs().filter(is_needed).for_each(visit));
             }
@@ -190,7 +195,7 @@ impl<'a> Reader<'a> {
                 // Each node that has ever retired leaves events, and those have no other copy.
                 let name = key.name().as_str();
                 if !broker.is_reserved(name) && broker.policies().history(name).is_some() {
-                    broker.replica_runs(key).iter().for_each(&mut visit);
+                    broker.replicas().replica_runs(key).iter().for_each(&mut visit);
                 }
             }
         }

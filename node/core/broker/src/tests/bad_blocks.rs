@@ -62,12 +62,12 @@ async fn a_bad_block_stops_no_other_message_and_its_own_comes_once_it_can_be_rea
     let consumer = node.consumer(&topic, "c");
     expect(&consumer, &[0, 1, 3, 4]).await;
     churn(&node).await;
-    assert_eq!(node.broker.unreadable_messages(), 1);
+    assert_eq!(node.broker.repairs().unreadable_messages(), 1);
 
     assert!(disk.set_bad_block(&path, offset, false), "the segment is gone");
     expect(&consumer, &[HIT]).await;
     churn(&node).await;
-    assert_eq!((node.broker.unreadable_messages(), late.channel.unfinished()), (0, 0));
+    assert_eq!((node.broker.repairs().unreadable_messages(), late.channel.unfinished()), (0, 0));
     assert!(disk.content(&path).is_none());
 }
 
@@ -76,9 +76,9 @@ async fn a_segment_with_a_bad_block_stays_until_its_messages_are_given_up() {
     let (node, disk, topic) = filled().await;
     let (path, _) = spoil(&disk);
     expect(&node.consumer(&topic, "c"), &[0, 1, 3, 4]).await;
-    node.broker.give_up_unreadable();
+    node.broker.repairs().give_up_unreadable();
     churn(&node).await;
-    assert!(node.broker.unreadable_messages() == 0 && disk.content(&path).is_none());
+    assert!(node.broker.repairs().unreadable_messages() == 0 && disk.content(&path).is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -115,14 +115,17 @@ async fn the_cleaner_goes_on_past_a_bad_block() {
     spoil(&disk);
     churn(&node).await;
     let segments = node.broker.journal_stats().segments;
-    assert!(segments < 10 && node.broker.unreadable_messages() == 1, "{segments} segments are left");
+    assert!(
+        segments < 10 && node.broker.repairs().unreadable_messages() == 1,
+        "{segments} segments are left"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_disk_that_fails_reads_for_a_while_has_no_damage() {
     for failing in [Failing::Once, Failing::Always, Failing::PerMille(330), Failing::PerMille(800)] {
         let (node, disk, topic) = filled().await;
-        node.broker.note_holders(true);
+        node.broker.repairs().note_holders(true);
         disk.set_faults(|faults| faults.read = failing);
         for _ in 0..200 {
             scrub::pass(&node.broker, Part::Backlog).await;
@@ -156,7 +159,7 @@ async fn a_bad_block_keeps_only_its_own_message_from_a_filter() {
     let dead = node.consumer(&topic, "c.dead");
     expect(&dead, &[0, 1, 3]).await;
     churn(&node).await;
-    assert_eq!((node.broker.unreadable_messages(), dead.channel.unfinished()), (1, 0));
+    assert_eq!((node.broker.repairs().unreadable_messages(), dead.channel.unfinished()), (1, 0));
 
     assert!(disk.set_bad_block(&path, offset, false), "the segment is gone");
     expect(&dead, &[HIT]).await;
@@ -170,15 +173,15 @@ async fn the_only_copy_of_an_absent_owners_message_comes_once_it_can_be_read() {
         replicate(&owner, &topic, &replica, (number, number + 1)).await;
     }
     let (path, offset) = spoil(&disk);
-    replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
-    let consumer = replica.consumer(&replica.broker.served_for(OWNER).next().unwrap(), "c");
+    replica.broker.failovers().take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    let consumer = replica.consumer(&replica.broker.failovers().served_for(OWNER).next().unwrap(), "c");
     expect(&consumer, &[0, 1, 3, 4]).await;
     churn(&replica).await;
-    assert_eq!(replica.broker.unreadable_messages(), 1);
+    assert_eq!(replica.broker.repairs().unreadable_messages(), 1);
 
     disk.set_bad_block(&path, offset, false);
     expect(&consumer, &[HIT]).await;
-    assert_eq!(replica.broker.unreadable_messages(), 0);
+    assert_eq!(replica.broker.repairs().unreadable_messages(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -189,12 +192,15 @@ async fn the_last_record_before_a_crash_comes_once_a_start_can_read_it() {
     let node = node.after_power_cut(&disk).await;
     node.interleave(&node.topics(1), HIT + 1..COUNT, SIZE).await.unwrap();
     expect(&node.consumer(&node.topic("t0"), "c"), &[0, 1, 3, 4]).await;
-    assert_eq!(node.broker.unreadable_messages(), 1);
+    assert_eq!(node.broker.repairs().unreadable_messages(), 1);
 
     disk.set_bad_block(&path, offset, false);
     let node = node.restarted().await;
     expect(&node.consumer(&node.topic("t0"), "c"), &[HIT]).await;
-    assert_eq!((node.broker.unreadable_messages(), node.broker.journal_stats().damaged_records), (0, 0));
+    assert_eq!(
+        (node.broker.repairs().unreadable_messages(), node.broker.journal_stats().damaged_records),
+        (0, 0)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -204,6 +210,6 @@ async fn browsing_ends_although_the_last_message_of_a_run_is_damaged() {
     node.interleave(&topics, 0..HIT + 1, SIZE).await.unwrap();
     topics[0].with_tail(|tail| while tail.evict_oldest() > 0 {});
     spoil(&disk);
-    let browsed = timeout(Duration::from_secs(10), topics[0].browse(0, COUNT, usize::MAX)).await;
+    let browsed = timeout(Duration::from_secs(10), topics[0].messages().browse(0, COUNT, usize::MAX)).await;
     assert_eq!(browsed.expect("it reads the run again and again").unwrap().messages.len(), HIT);
 }

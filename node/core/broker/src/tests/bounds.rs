@@ -81,7 +81,7 @@ async fn the_age_of_deferred_and_replayed_messages_begins_when_they_come() {
     node.broker.settled(stager.finish(None)).await.unwrap();
     follow(&node, &[("t/c", "expire", "1h")]);
     let all = Selector::default();
-    assert_eq!(topic.replay(&consumer.channel, &all, 0, false).await.unwrap().messages, 1);
+    assert_eq!(topic.history().replay(&consumer.channel, &all, 0, false).await.unwrap().messages, 1);
     // It is as young after it was given back, and after a crash.
     let held = consumer.hold(2).await;
     held.iter().for_each(|(number, _)| consumer.channel.requeue(&consumer.client, *number, 0).unwrap());
@@ -108,7 +108,7 @@ async fn what_came_while_the_clock_was_ahead_is_as_old_as_what_came_next() {
         publish_at(&node, &topic, ahead, &["7"]).await;
         if topic.is_journalled() {
             let seen = Selector { to_ms: Some(node.broker.clock().wall() + 1), ..Selector::default() };
-            assert_eq!(topic.skip(&channel, &seen, true).await.unwrap().messages, 3, "3, 4 and 6");
+            assert_eq!(topic.history().skip(&channel, &seen, true).await.unwrap().messages, 3, "3, 4 and 6");
         }
     }
     let after = node.killed().await;
@@ -134,7 +134,7 @@ async fn messages_are_found_by_their_stamps_although_these_do_not_rise() {
     }
     let now = node.broker.clock().wall();
     for before in 0..10 {
-        let found = topic.stamped_before(now - before * HOUR - HOUR / 2).await;
+        let found = topic.positions().stamped_before(now - before * HOUR - HOUR / 2).await;
         let expected = hours.iter().enumerate().filter(|(_, hour)| **hour > before);
         let expected = expected.map(|(at, _)| (1 + at as u64 * 15, 1 + (at as u64 + 1) * 15));
         assert_eq!(found, expected.collect(), "more than {before} hours ago");
@@ -157,8 +157,12 @@ async fn dead_letters_say_why_and_since_when_they_are_dead() {
     let seen = async |node: &Fixture| {
         let topic = node.topic("t");
         let dead_channel = topic.channel("c.dead").unwrap();
-        let seen =
-            topic.look(Some((&dead_channel, None)), &Selector::default(), (9, 1 << 20)).await.unwrap().0;
+        let seen = topic
+            .history()
+            .look(Some((&dead_channel, None)), &Selector::default(), (9, 1 << 20))
+            .await
+            .unwrap()
+            .0;
         let died = seen.iter().map(|seen| seen.died.unwrap());
         died.map(|(cause, at)| (cause, at + 16 > began)).collect::<Vec<_>>()
     };
@@ -268,7 +272,7 @@ async fn an_unsure_node_keeps_its_history() {
     follow(&node, &[("t", "keep", "1h")]);
     publish_old(&node, &topic, 2 * HOUR, &["old"]).await;
     let kept_from = async || crate::tasks::reclaim::retention_of(&node.broker, &topic).await.kept.unwrap();
-    assert_eq!(kept_from().await, topic.end());
+    assert_eq!(kept_from().await, topic.messages().end());
     be_unsure(&node);
     assert_eq!(kept_from().await, 0);
 }

@@ -131,15 +131,15 @@ async fn the_messages_of_a_deleted_topic_do_not_come_back_in_the_next_one_of_its
     node.publish(&old, &["old"]).await;
     node.broker.delete_topic("t", old.number()).unwrap();
     node.publish(&node.topic("t"), &["new"]).await;
-    let stored = node.topic("t").stored(u64::MAX);
+    let stored = node.topic("t").positions().stored(u64::MAX);
 
     // This checkpoint has the new topic, and replay then meets the old one's records.
     let checkpoint = crate::tasks::checkpoints::build(&node.broker, 1).await;
     bruit_journal::upkeep::write_checkpoint(&node.broker.shared().store, &checkpoint).await.unwrap();
-    let mut found = vec![node.killed().await.topic("t").stored(u64::MAX)];
+    let mut found = vec![node.killed().await.topic("t").positions().stored(u64::MAX)];
     for _ in 0..2 {
         node = node.restarted().await;
-        found.push(node.topic("t").stored(u64::MAX));
+        found.push(node.topic("t").positions().stored(u64::MAX));
     }
     assert_eq!(found, vec![stored; 3]);
 }

@@ -176,11 +176,11 @@ async fn publishers_hear_that_no_segment_could_be_had_for_the_topics_that_they_m
     for published in published {
         rig.answer(published).await.unwrap_err();
     }
-    assert!(rig.fixture.broker.health().is_err());
+    assert!(rig.fixture.broker.intake().health().is_err());
     // Who asks for the node's health before publishing would never publish again.
     rig.broken.store(false, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert_eq!(rig.fixture.broker.health(), Ok(()));
+    assert_eq!(rig.fixture.broker.intake().health(), Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -233,10 +233,10 @@ async fn a_node_is_ill_from_a_few_seconds_into_a_write_until_that_returns() {
     rig.answer(rig.publish("t")).await.unwrap();
     let (hang, published) = (rig.gate.lock().await, rig.publish("t"));
     tokio::time::sleep(Duration::from_secs(4)).await;
-    assert_eq!(rig.fixture.broker.health(), Ok(()));
+    assert_eq!(rig.fixture.broker.intake().health(), Ok(()));
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(rig.fixture.broker.health().is_err_and(|why| why.contains("has not returned for")));
+    assert!(rig.fixture.broker.intake().health().is_err_and(|why| why.contains("has not returned for")));
     drop(hang);
     rig.answer(published).await.unwrap();
-    assert_eq!(rig.fixture.broker.health(), Ok(()));
+    assert_eq!(rig.fixture.broker.intake().health(), Ok(()));
 }

@@ -43,7 +43,7 @@ async fn nor_is_it_read_once_for_each_topic_to_copy_it() {
 
     let mut copied = 0;
     for topic in node.topics(100) {
-        let mut catch_up = CatchUp::new(Arc::clone(&topic), topic.backlog());
+        let mut catch_up = CatchUp::new(Arc::clone(&topic), topic.replication().backlog());
         while let Some(chunk) = catch_up.read(1).await.unwrap() {
             copied += chunk.records.len();
         }

@@ -12,7 +12,7 @@ async fn an_overtaken_message_has_used_no_attempt_and_keeps_its_place() {
     consumer.hold(3).await;
     consumer.channel.requeue(&consumer.client, 2, 0).unwrap();
     consumer.finish(&[3]);
-    node.broker.write_answers(topic.name(), consumer.channel.name()).await;
+    node.broker.leases().write_answers(topic.name(), consumer.channel.name()).await;
 
     let node = node.killed().await;
     follow(&node, &[("t/c", "order", "all")]);

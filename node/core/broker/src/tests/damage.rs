@@ -57,16 +57,16 @@ async fn read_back(topic: &Arc<Topic>) {
 
 pub(super) fn greeting(replica: &Fixture, topic: &Topic) -> (TopicKey, Description) {
     let key = TopicKey::replica(OWNER, topic.name()).unwrap();
-    Description::parse(&replica.broker.describe_replica(&key).unwrap()).remove_entry(&key).unwrap()
+    Description::parse(&replica.broker.replicas().describe(&key).unwrap()).remove_entry(&key).unwrap()
 }
 
 /// Fetch the damaged message back, as a handshake does.
 async fn repair(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture) {
     let (key, mut theirs) = greeting(replica, topic);
-    let missing = owner.broker.missing_from_topic(topic, &mut theirs).await;
+    let missing = owner.broker.repairs().missing_from_topic(topic, &mut theirs).await;
     assert_eq!(missing, RangeSet::from_iter([(2, 3)]));
-    let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
-    owner.broker.settled(owner.broker.restore(topic, &chunk, &theirs, |_| 0)).await.unwrap();
+    let chunk = replica.broker.replicas().read(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
+    owner.broker.settled(owner.broker.repairs().restore(topic, &chunk, &theirs, |_| 0)).await.unwrap();
 }
 
 async fn assert_each_comes_once(node: &Fixture, topic: &Arc<Topic>, channel: &str) {
@@ -124,12 +124,12 @@ async fn damage_that_a_catch_up_meets_is_repaired_and_never_called_finished() {
     fill(&owner, &topic).await;
     replicate(&owner, &topic, &replica, ALL).await;
     rot(&owner).await;
-    CatchUp::new(Arc::clone(&topic), topic.backlog()).read(1).await.unwrap();
-    assert_eq!(owner.broker.take_resync_requests(), [None].into(), "no replica is asked for it");
+    CatchUp::new(Arc::clone(&topic), topic.replication().backlog()).read(1).await.unwrap();
+    assert_eq!(owner.broker.repairs().take_resync_requests(), [None].into(), "no replica is asked for it");
     replicate(&owner, &topic, &stand_in, ALL).await;
-    assert!(owner.broker.take_resync_requests().is_empty(), "the streams would restart for ever");
+    assert!(owner.broker.repairs().take_resync_requests().is_empty(), "the streams would restart for ever");
     repair(&owner, &topic, &replica).await;
-    owner.broker.merge(&topic, &greeting(&stand_in, &topic).1, |_| false).await.unwrap();
+    owner.broker.outgoing().merge(&topic, &greeting(&stand_in, &topic).1, |_| false).await.unwrap();
     assert_each_comes_once(&owner, &topic, "c").await;
 }
 
@@ -155,7 +155,7 @@ async fn a_damaged_message_comes_back_only_to_the_channels_that_are_owed_it() {
         let mut left = 3;
         match finder {
             "catch-up" => read_back(&topic).await,
-            "scrub" => assert!(!owner.broker.read_back(None).await),
+            "scrub" => assert!(!owner.broker.repairs().read_back(None).await),
             "consumer" => left -= slow.consume(2).await.len() as u64,
             _ => owner = owner.killed().await,
         }
@@ -196,11 +196,11 @@ async fn a_replica_that_serves_a_damaged_copy_asks_another_replica_for_it() {
         replicate(&owner, &topic, replica, ALL).await;
     }
     rot(&serving).await;
-    serving.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
-    let served = serving.broker.served_for(OWNER).next().unwrap();
-    CatchUp::new(Arc::clone(&served), served.backlog()).read(1).await.unwrap();
+    serving.broker.failovers().take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    let served = serving.broker.failovers().served_for(OWNER).next().unwrap();
+    CatchUp::new(Arc::clone(&served), served.replication().backlog()).read(1).await.unwrap();
     let (key, theirs) = greeting(&intact, &topic);
-    assert!(serving.broker.missing_from_replica(&key, &theirs).await.contains(2));
+    assert!(serving.broker.repairs().missing_from_replica(&key, &theirs).await.contains(2));
 }
 
 #[tokio::test]
@@ -220,7 +220,7 @@ async fn a_pass_over_the_backlog_finds_its_damage_and_reads_no_history() {
     rot(&replica).await;
 
     assert!(scrub::pass(&replica.broker, Part::Backlog).await < 1_000_000);
-    assert_eq!(replica.broker.take_resync_requests(), [Some(OWNER)].into());
+    assert_eq!(replica.broker.repairs().take_resync_requests(), [Some(OWNER)].into());
     assert!(scrub::pass(&replica.broker, Part::History).await > 2_000_000);
 }
 
@@ -263,12 +263,12 @@ async fn dead_letters_outlive_damage_to_the_record_that_created_their_channel() 
 #[tokio::test]
 async fn a_node_of_a_mesh_reads_its_messages_back_while_its_replicas_are_away() {
     let node = start().await;
-    node.broker.note_holders(true);
+    node.broker.repairs().note_holders(true);
     fill(&node, &node.topic("t")).await;
-    assert!(node.broker.read_back(None).await);
+    assert!(node.broker.repairs().read_back(None).await);
     rot(&node).await;
     scrub::pass(&node.broker, Part::Backlog).await;
-    assert_eq!(node.broker.take_resync_requests(), [None].into());
+    assert_eq!(node.broker.repairs().take_resync_requests(), [None].into());
 }
 
 #[tokio::test]
@@ -276,6 +276,6 @@ async fn reading_back_on_request_finds_damage_and_has_the_replicas_asked() {
     let node = start().await;
     fill(&node, &node.topic("t")).await;
     rot(&node).await;
-    assert!(!node.broker.read_back(None).await);
-    assert_eq!(node.broker.take_resync_requests(), [None].into());
+    assert!(!node.broker.repairs().read_back(None).await);
+    assert_eq!(node.broker.repairs().take_resync_requests(), [None].into());
 }

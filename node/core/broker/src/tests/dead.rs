@@ -58,8 +58,9 @@ async fn a_message_that_fails_too_often_is_a_dead_letter_and_can_be_tried_again(
 
     let dead = topic.channel("c.dead").unwrap();
     let all = Selector::default();
-    let back =
-        async |dry| node.broker.redrive(&topic, (&dead, &consumer.channel), &all, 0, dry).await.unwrap();
+    let back = async |dry| {
+        node.broker.dead_letters().redrive(&topic, (&dead, &consumer.channel), &all, 0, dry).await.unwrap()
+    };
     assert_eq!(
         (back(true).await.messages, back(false).await.messages, back(false).await.messages),
         (1, 1, 0)
@@ -113,7 +114,7 @@ async fn a_topic_keeps_what_its_policy_says_and_others_do_not() {
     let body = "x".repeat(200_000);
     let consumers = [node.consumer(&kept, "c"), node.consumer(&other, "c")];
     let left = async |consumer: &Consumer, topic: &Arc<Topic>| {
-        topic.replay(&consumer.channel, &Selector::default(), 0, true).await.unwrap().messages
+        topic.history().replay(&consumer.channel, &Selector::default(), 0, true).await.unwrap().messages
     };
     // Segments of 1 MiB are dropped once two checkpoints are behind them.
     let mut published = 0;
@@ -149,7 +150,7 @@ async fn a_little_history_does_not_keep_what_lies_in_between() {
         most = most.max(node.broker.shared().store.usage().0);
     }
     assert!(most < 15, "{most} segments for 30 MB, of which 20 KB are needed");
-    let again = kept.replay(&consumers[0].channel, &Selector::default(), 0, false).await.unwrap();
+    let again = kept.history().replay(&consumers[0].channel, &Selector::default(), 0, false).await.unwrap();
     assert_eq!(again.messages, 500);
     assert_eq!(consumers[0].consume(500).await, published);
 }
@@ -171,8 +172,9 @@ async fn a_redrive_and_a_death_at_the_same_time_leave_the_message_in_one_of_the_
     follow(&node, &[("t/*", "max-attempts", "1")]);
     node.publish(&topic, &["bad"]).await;
     let all = Selector::default();
-    let redrive =
-        async || node.broker.redrive(&topic, (&dead, &consumer.channel), &all, 0, false).await.unwrap();
+    let redrive = async || {
+        node.broker.dead_letters().redrive(&topic, (&dead, &consumer.channel), &all, 0, false).await.unwrap()
+    };
 
     // It is a dead letter, and has yet to leave its channel.
     fail(&consumer, 1).await;
@@ -198,7 +200,7 @@ async fn a_redrive_and_a_death_at_the_same_time_leave_the_message_in_one_of_the_
 
 /// Whether the owner keeps its dead letter when it hears what a replica that is behind knows.
 async fn stays_dead(owner: &Fixture, topic: &Arc<Topic>, behind: &Fixture) -> bool {
-    owner.broker.merge(topic, &greeting(behind, topic).1, |_| false).await.unwrap();
+    owner.broker.outgoing().merge(topic, &greeting(behind, topic).1, |_| false).await.unwrap();
     topic.channel("c.dead").unwrap().stats().depth == 1
 }
 
@@ -212,7 +214,7 @@ async fn a_replica_that_has_seen_a_redrive_and_not_the_next_death_does_not_remov
     fail(&consumer, 1).await;
     wait_for(|| consumer.channel.unfinished() == 0).await;
     let (dead, all) = (topic.channel("c.dead").unwrap(), Selector::default());
-    owner.broker.redrive(&topic, (&dead, &consumer.channel), &all, 0, false).await.unwrap();
+    owner.broker.dead_letters().redrive(&topic, (&dead, &consumer.channel), &all, 0, false).await.unwrap();
     replicate(&owner, &topic, &behind, (1, 2)).await;
     finish_at(&behind, "c.dead", 1).await;
 
@@ -240,11 +242,11 @@ async fn a_replica_that_serves_keeps_a_dead_letter_that_another_one_has_only_see
     replicate(&owner, &topic, &serving, (1, 2)).await;
 
     let key = greeting(&behind, &topic).0;
-    let told = behind.broker.describe_replica(&key).unwrap();
-    if let Some(news) = serving.broker.replica_news(&told, |_, _, _| true) {
+    let told = behind.broker.replicas().describe(&key).unwrap();
+    if let Some(news) = serving.broker.replicas().news(&told, |_, _, _| true) {
         store(&serving, news).await;
     }
-    assert_eq!(serving.broker.replica_unfinished(&key), 1);
+    assert_eq!(serving.broker.replicas().unfinished(&key), 1);
 }
 
 /// Tell a replica that a channel has finished a message, as its owner's commit would.

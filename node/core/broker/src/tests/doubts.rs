@@ -43,7 +43,11 @@ async fn owner() -> (Fixture, SimDisk) {
         wait_for_depth(&topic, "c.dead", 1).await;
         if body == "redriven" {
             let channels = (&topic.channel("c.dead").unwrap(), &failing.channel);
-            node.broker.redrive(&topic, channels, &Selector::default(), 0, false).await.unwrap();
+            node.broker
+                .dead_letters()
+                .redrive(&topic, channels, &Selector::default(), 0, false)
+                .await
+                .unwrap();
         }
     }
     node.consumer(&topic, "late");
@@ -53,7 +57,7 @@ async fn owner() -> (Fixture, SimDisk) {
     }
     node.publish(&topic, &["waiting"]).await;
     sleep(Duration::from_secs(2)).await;
-    topic.replay(&replayed.channel, &Selector::default(), 0, false).await.unwrap();
+    topic.history().replay(&replayed.channel, &Selector::default(), 0, false).await.unwrap();
     sleep(Duration::from_secs(2)).await;
     (node, disk)
 }
@@ -77,7 +81,7 @@ async fn replica_of(owner: &Fixture, disk: &SimDisk) -> (Fixture, SimDisk) {
     let written = FIRST_RECORD as usize..records(&segment).last().unwrap().end;
     let chunk = Chunk { stamp: stamp_of_first(&segment).unwrap(), records: segment[written].to_vec().into() };
     let incoming = ReplicaRecords { owner: OWNER, chunk, left_out: Arc::default() };
-    replica.broker.settled(replica.broker.keep(incoming, &Arc::default())).await.unwrap();
+    replica.broker.settled(replica.broker.replicas().keep(incoming, &Arc::default())).await.unwrap();
     (replica, its_disk)
 }
 
@@ -92,11 +96,11 @@ async fn damaged(node: Fixture, disk: &SimDisk, record: usize, offset: usize) ->
 async fn shake_hands(owner: &Fixture, replica: &Fixture) {
     let topic = owner.topic("t");
     let (key, mut theirs) = greeting(replica, &topic);
-    owner.broker.merge(&topic, &theirs, |_| false).await.unwrap();
-    let missing = owner.broker.missing_from_topic(&topic, &mut theirs).await;
-    let mut messages = replica.broker.read_replica(&key, &missing).unwrap();
+    owner.broker.outgoing().merge(&topic, &theirs, |_| false).await.unwrap();
+    let missing = owner.broker.repairs().missing_from_topic(&topic, &mut theirs).await;
+    let mut messages = replica.broker.replicas().read(&key, &missing).unwrap();
     while let Some(chunk) = messages.read(1).await.unwrap() {
-        owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
+        owner.broker.settled(owner.broker.repairs().restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
     }
     sleep(Duration::from_secs(1)).await;
 }
@@ -160,10 +164,10 @@ async fn after_damage_the_backlog_of_an_outdated_replica_stays_finished() {
     sleep(Duration::from_secs(2)).await;
 
     let node = damaged(node, &disk, 3, 32).await;
-    assert!(node.broker.is_in_doubt(topic.key()));
+    assert!(node.broker.replicas().is_in_doubt(topic.key()));
     shake_hands(&node, &replica).await;
     assert_eq!(node.topic("t").unfinished(), 0);
 
-    node.broker.end_doubts(true);
-    assert!(!node.restarted().await.broker.is_in_doubt(topic.key()));
+    node.broker.replicas().end_doubts(true);
+    assert!(!node.restarted().await.broker.replicas().is_in_doubt(topic.key()));
 }

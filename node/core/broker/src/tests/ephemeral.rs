@@ -87,7 +87,7 @@ async fn emptying_up_to_a_time_before_the_first_message_leaves_all() {
     for name in ["t", "t#ephemeral"] {
         let topic = node.topic(name);
         node.publish(&topic, &["x"; 8]).await;
-        topic.empty_until(0).await;
+        topic.boundaries().empty_until(0).await;
         assert_eq!(topic.stats().depth, 8, "{name}");
         assert_eq!(node.consumer(&topic, "c").consume(8).await, ["x"; 8]);
     }
@@ -150,7 +150,7 @@ async fn a_backlog_that_a_listener_has_passed_is_needed_and_goes_to_all_first_ch
     listener.consume(10).await;
     node.publish(&topic, &["news"; 5]).await;
     listener.consume(5).await;
-    assert_eq!((topic.stats().depth, topic.backlog().count()), (16, 16));
+    assert_eq!((topic.stats().depth, topic.replication().backlog().count()), (16, 16));
     assert_eq!(topic.snapshot(|_| {}).unwrap().channels[0].held.len(), 1);
 
     let node = node.killed().await;

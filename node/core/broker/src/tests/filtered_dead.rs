@@ -42,7 +42,7 @@ async fn a_dead_letter_of_a_failover_outlasts_a_later_filter() {
     replica.broker.settled(replica.broker.barrier()).await.unwrap();
 
     follow(&owner, &[ONLY]);
-    owner.broker.merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
+    owner.broker.outgoing().merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
     wait_for_depth(&topic, "c", 1).await;
     assert_eq!(topic.channel("c.dead").map(|dead| dead.unfinished()), Some(1));
 }
@@ -57,6 +57,6 @@ async fn a_receipt_for_a_message_that_was_never_delivered_makes_no_dead_letter_o
     for outcome in [Outcome::Extend { lease: 60_000 }, Outcome::Reject { or_delay: 0 }] {
         channel.answer(&[Delivery { sequence: 1, attempts: 1 }], outcome, true);
     }
-    node.broker.dead_letters_moved().await;
+    node.broker.dead_letters().moved().await;
     assert!(channel.unfinished() == 0 && topic.channel("c.dead").is_none());
 }

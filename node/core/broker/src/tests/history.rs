@@ -13,7 +13,7 @@ fn numbers(numbers: &[u64]) -> Selector {
 }
 
 async fn replay(topic: &Arc<Topic>, consumer: &Consumer, wanted: &Selector, rate: u64) -> u64 {
-    topic.replay(&consumer.channel, wanted, rate, false).await.unwrap().messages
+    topic.history().replay(&consumer.channel, wanted, rate, false).await.unwrap().messages
 }
 
 fn bodies(count: usize) -> Vec<String> {
@@ -31,7 +31,7 @@ async fn what_was_finished_comes_again_to_the_channel_that_asks_and_only_once_mo
     assert_eq!(other.consume(300).await.len(), 300);
     let held = consumer.hold(10).await;
 
-    let dry = topic.replay(&consumer.channel, &ALL, 0, true).await.unwrap();
+    let dry = topic.history().replay(&consumer.channel, &ALL, 0, true).await.unwrap();
     assert_eq!(
         dry,
         Picked { messages: 200, deferred: 0, ..Picked::default() },
@@ -82,13 +82,14 @@ async fn messages_are_picked_by_number_and_by_what_they_say() {
     node.publish(&topic, &["apple", "pear", "apple pie", "plum"]).await;
     let apples = Selector { contains: b"apple".to_vec(), ..ALL };
     let look = async |wanted: &Selector, state| {
-        let seen = topic.look(Some((&consumer.channel, state)), wanted, (100, 1 << 20)).await.unwrap().0;
+        let seen =
+            topic.history().look(Some((&consumer.channel, state)), wanted, (100, 1 << 20)).await.unwrap().0;
         seen.into_iter().map(|seen| (seen.sequence, seen.whereabouts.unwrap())).collect::<Vec<_>>()
     };
     assert_eq!(look(&apples, None).await, [(1, Whereabouts::Waiting), (3, Whereabouts::Waiting)]);
-    assert_eq!(topic.skip(&consumer.channel, &apples, true).await.unwrap().messages, 2);
-    assert_eq!(topic.skip(&consumer.channel, &apples, false).await.unwrap().messages, 2);
-    assert_eq!(topic.skip(&consumer.channel, &apples, false).await.unwrap().messages, 0);
+    assert_eq!(topic.history().skip(&consumer.channel, &apples, true).await.unwrap().messages, 2);
+    assert_eq!(topic.history().skip(&consumer.channel, &apples, false).await.unwrap().messages, 2);
+    assert_eq!(topic.history().skip(&consumer.channel, &apples, false).await.unwrap().messages, 0);
     assert_eq!(look(&apples, None).await, []);
     assert_eq!(
         look(&apples, Some(MessageState::Done)).await,
@@ -97,10 +98,14 @@ async fn messages_are_picked_by_number_and_by_what_they_say() {
     let held = consumer.hold(2).await;
     assert_eq!(held.len(), 2);
     assert_eq!(look(&ALL, Some(MessageState::InFlight)).await.len(), 2);
-    assert_eq!(topic.skip(&consumer.channel, &ALL, false).await.unwrap().messages, 0, "a consumer has them");
+    assert_eq!(
+        topic.history().skip(&consumer.channel, &ALL, false).await.unwrap().messages,
+        0,
+        "a consumer has them"
+    );
     assert_eq!(replay(&topic, &consumer, &numbers(&[1, 2, 99]), 0).await, 1);
     assert_eq!(consumer.consume(1).await, ["apple"]);
-    let all = topic.look(None, &ALL, (3, 1 << 20)).await.unwrap().0;
+    let all = topic.history().look(None, &ALL, (3, 1 << 20)).await.unwrap().0;
     assert_eq!(all.iter().map(|seen| seen.sequence).collect::<Vec<_>>(), [1, 2, 3]);
 }
 
@@ -137,7 +142,7 @@ async fn a_size_retains_as_many_bytes_whatever_size_messages_had_earlier_and_aft
         }
         for _ in 0..2 {
             super::dead::follow(&node, &[("t", "keep", "50KiB")]);
-            let retained = node.topic("t").retained().await.count();
+            let retained = node.topic("t").history().retained().await.count();
             assert!((45..=56).contains(&retained), "{retained} after messages of {earlier} bytes");
             node = node.restarted().await;
         }

@@ -21,14 +21,14 @@ async fn the_topic_with_most_keys_is_refused_until_they_expire() {
     assert!(refused.is_full() && refused.to_string().contains("shorten the window"), "{refused}");
     node.publish(&small, &["2", "3"]).await;
     assert!(node.try_publish(&small, &["4"], None).await.unwrap_err().is_full());
-    assert_eq!(node.broker.tight_keys().unwrap().largest.as_ref(), Some(large.name()));
+    assert_eq!(node.broker.dedupe().tight().unwrap().largest.as_ref(), Some(large.name()));
 
     // Nothing is published to the topic whose keys expire.
     follow(&node, &[("*", "dedupe", "1h by body"), ("large", "dedupe", "1ms by body")]);
     while node.try_publish(&small, &["1", "4"], None).await.is_err() {
         sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!((small.stats().message_count, node.broker.tight_keys()), (4, None));
+    assert_eq!((small.stats().message_count, node.broker.dedupe().tight()), (4, None));
 }
 
 #[tokio::test]
@@ -39,7 +39,7 @@ async fn a_start_that_finds_more_keys_than_fit_stores_no_repeat() {
 
     let node = node.restarted().await;
     follow(&node, &[("t", "dedupe", "1h by body")]);
-    node.broker.recover_dedupe().await;
+    node.broker.dedupe().recover().await;
     assert_eq!(node.topic("t").keys(), 2);
     assert!(node.try_publish(&node.topic("t"), &["1"], None).await.unwrap_err().is_full());
 }

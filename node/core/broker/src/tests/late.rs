@@ -14,7 +14,11 @@ use crate::{Channel, Limits, Missed, Selector, Topic};
 
 /// Give a channel all messages from before its creation.
 async fn backdate(topic: &Topic, channel: &Arc<Channel>) {
-    topic.extend_channel(channel, topic.first_since(0).await..channel.began(), &RangeSet::default());
+    topic.extend_channel(
+        channel,
+        topic.positions().first_since(0).await..channel.began(),
+        &RangeSet::default(),
+    );
 }
 
 #[tokio::test]
@@ -36,14 +40,25 @@ async fn a_restored_node_that_follows_a_deletion_does_not_finish_what_it_has_los
         let consumer = restored.consumer(&topic, "c");
         restored.publish(&topic, &["new"]).await;
         let (key, mut theirs) = greeting(&replica, &topic);
-        restored.broker.pass_change(theirs.last_change);
-        store(&replica, restored.broker.describe(&topic, restored.broker.reserve_changes(), 1).unwrap())
-            .await;
-        assert_eq!(replica.broker.replica_unfinished(&key), 1, "{name}");
+        restored.broker.outgoing().pass_change(theirs.last_change);
+        store(
+            &replica,
+            restored
+                .broker
+                .outgoing()
+                .describe(&topic, restored.broker.outgoing().reserve_changes(), 1)
+                .unwrap(),
+        )
+        .await;
+        assert_eq!(replica.broker.replicas().unfinished(&key), 1, "{name}");
 
-        let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
-        let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
-        restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
+        let missing = restored.broker.repairs().missing_from_topic(&topic, &mut theirs).await;
+        let chunk = replica.broker.replicas().read(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
+        restored
+            .broker
+            .settled(restored.broker.repairs().restore(&topic, &chunk, &theirs, |_| 0))
+            .await
+            .unwrap();
         assert_eq!(consumer.channel.stats().depth, 2, "{name}");
         let again = restored.killed().await;
         assert_eq!(
@@ -68,8 +83,8 @@ async fn a_deletion_at_a_restored_node_takes_what_an_earlier_life_has_numbered_h
     let topic = restored.topic("t");
     restored.consumer(&topic, "c");
     let mut theirs = greeting(&replica, &topic).1;
-    assert!(theirs.next > topic.end());
-    let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
+    assert!(theirs.next > topic.messages().end());
+    let missing = restored.broker.repairs().missing_from_topic(&topic, &mut theirs).await;
     assert!(missing.is_empty(), "{missing:?}");
 }
 
@@ -84,9 +99,9 @@ async fn messages_that_come_back_are_no_dead_letters_in_a_channel_that_the_repli
     let topic = restored.topic("t");
     let channels = ["c", "c.dead"].map(|name| restored.consumer(&topic, name).channel);
     let (key, mut theirs) = greeting(&replica, &topic);
-    let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
-    let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
-    restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
+    let missing = restored.broker.repairs().missing_from_topic(&topic, &mut theirs).await;
+    let chunk = replica.broker.replicas().read(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
+    restored.broker.settled(restored.broker.repairs().restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
     assert_eq!(channels.map(|channel| channel.stats().depth), [1, 0]);
 }
 
@@ -102,12 +117,16 @@ async fn a_message_that_two_replicas_send_back_in_different_records_is_queued_on
     for (replica, messages) in replicas.iter().zip([(2, 3), (1, 4)]) {
         replicate(&owner, &owner.topic("t"), replica, messages).await;
         let (key, mut theirs) = greeting(replica, &topic);
-        let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
-        let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
+        let missing = restored.broker.repairs().missing_from_topic(&topic, &mut theirs).await;
+        let chunk = replica.broker.replicas().read(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
         fetches.push((chunk, theirs));
     }
     for (chunk, theirs) in fetches {
-        restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
+        restored
+            .broker
+            .settled(restored.broker.repairs().restore(&topic, &chunk, &theirs, |_| 0))
+            .await
+            .unwrap();
     }
     let consumer = restored.consumer(&topic, "c");
     assert_eq!(consumer.channel.stats().depth, 3);
@@ -166,14 +185,14 @@ async fn a_replay_at_a_replica_that_has_missed_a_deletion_does_not_bring_its_mes
     consumer.consume(1).await;
     follow(&replica, &[("t", "keep", "7d")]);
     replicate(&owner, &topic, &replica, (1, 2)).await;
-    replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
-    let served = replica.broker.served_for(OWNER).next().unwrap();
-    served.replay(&served.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
+    replica.broker.failovers().take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    let served = replica.broker.failovers().served_for(OWNER).next().unwrap();
+    served.history().replay(&served.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
     replica.broker.settled(replica.broker.barrier()).await.unwrap();
 
     owner.broker.delete_topic("t", topic.number()).unwrap();
     let topic = owner.topic("t");
-    let missing = owner.broker.missing_from_topic(&topic, &mut greeting(&replica, &topic).1).await;
+    let missing = owner.broker.repairs().missing_from_topic(&topic, &mut greeting(&replica, &topic).1).await;
     assert!(missing.is_empty(), "{missing:?}");
 }
 
@@ -187,7 +206,7 @@ async fn a_replica_that_knows_a_channel_from_before_it_was_backdated_does_not_fi
     replicate(&owner, &topic, &replica, (1, 2)).await;
 
     backdate(&topic, &late.channel).await;
-    owner.broker.merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
+    owner.broker.outgoing().merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
     assert_eq!(late.channel.stats().depth, 1);
 }
 
@@ -207,10 +226,11 @@ async fn a_late_deletion_at_a_restored_node_spares_lost_messages_below_one_that_
 
     // The replica answers before the news of the deletion comes, and its messages come after it.
     let deleted = restored.topic("t");
-    restored.broker.missing_from_topic(&deleted, &mut greeting(&replica, &deleted).1).await;
+    restored.broker.repairs().missing_from_topic(&deleted, &mut greeting(&replica, &deleted).1).await;
     assert!(!restored.broker.delete_topic_as_of(&deleted, u64::MAX, Vec::new).await);
-    let topic = restored.broker.topic_lost(deleted.name()).unwrap();
-    let missing = restored.broker.missing_from_topic(&topic, &mut greeting(&replica, &topic).1).await;
+    let topic = restored.broker.repairs().topic_lost(deleted.name()).unwrap();
+    let missing =
+        restored.broker.repairs().missing_from_topic(&topic, &mut greeting(&replica, &topic).1).await;
     assert_eq!(Vec::from_iter(missing.iter()), [(numbers[0], numbers[1])]);
 }
 
@@ -229,10 +249,16 @@ async fn a_late_deletion_leaves_the_later_dead_letters_in_copies_that_nobody_ser
         replicate(&owner, &topic, &replica, (number, number + 1)).await;
 
         let deletion = Missed { channel: Some("c.dead".parse().unwrap()), until_ms, is_deletion: true };
-        replica.broker.remove_from_replica(&greeting(&replica, &topic).0, &[deletion], &[]).await;
+        replica.broker.replicas().remove(&greeting(&replica, &topic).0, &[deletion], &[]).await;
         replica.broker.settled(replica.broker.barrier()).await.unwrap();
-        replica.broker.take_over(OWNER, |_, channel| channel == Some("c.dead"), |_| Vec::new(), |_| true);
-        let dead = replica.broker.served_for(OWNER).next().and_then(|served| served.channel("c.dead"));
+        replica.broker.failovers().take_over(
+            OWNER,
+            |_, channel| channel == Some("c.dead"),
+            |_| Vec::new(),
+            |_| true,
+        );
+        let dead =
+            replica.broker.failovers().served_for(OWNER).next().and_then(|served| served.channel("c.dead"));
         assert_eq!(dead.map(|dead| dead.stats().depth), left);
     }
 }
@@ -251,8 +277,8 @@ async fn a_channel_that_was_deleted_after_its_topic_leaves_no_backlog_in_the_cop
         until_ms,
         is_deletion: true,
     });
-    replica.broker.remove_from_replica(&key, &deletions, &[]).await;
-    assert_eq!(replica.broker.replica_unfinished(&key), 0);
+    replica.broker.replicas().remove(&key, &deletions, &[]).await;
+    assert_eq!(replica.broker.replicas().unfinished(&key), 0);
 }
 
 #[tokio::test]
@@ -267,8 +293,8 @@ async fn a_late_deletion_leaves_an_empty_copy_of_a_topic_that_is_in_use_again() 
 
         let key = greeting(&replica, &topic).0;
         let deletion = Missed { channel: None, until_ms: 1, is_deletion: true };
-        replica.broker.remove_from_replica(&key, &[deletion], &lasting).await;
-        assert_eq!(replica.broker.replica_state(&key).is_some(), !lasting.is_empty());
+        replica.broker.replicas().remove(&key, &[deletion], &lasting).await;
+        assert_eq!(replica.broker.replicas().state(&key).is_some(), !lasting.is_empty());
     }
 }
 
@@ -291,7 +317,7 @@ async fn a_late_removal_goes_by_the_time_of_each_message_that_is_left_of_a_run()
         topic.with_tail(|tail| tail.forget_unread(&Run { span: Span { first, count: 1 }, ..run }, &[]));
     }
 
-    topic.empty_channel_until(&consumer.channel, removed_ms).await;
+    topic.boundaries().empty_channel_until(&consumer.channel, removed_ms).await;
     assert_eq!(consumer.channel.stats().in_flight_count, 2);
 }
 
@@ -312,11 +338,11 @@ async fn history_that_one_replica_sends_is_taken_although_another_says_that_it_i
 
     let topic = restored.topic("t");
     let (key, mut theirs) = greeting(&full, &topic);
-    let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
-    restored.broker.missing_from_topic(&topic, &mut greeting(&empty, &topic).1).await;
-    let chunk = full.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
-    restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
-    assert_eq!(topic.retained().await.count(), 2);
+    let missing = restored.broker.repairs().missing_from_topic(&topic, &mut theirs).await;
+    restored.broker.repairs().missing_from_topic(&topic, &mut greeting(&empty, &topic).1).await;
+    let chunk = full.broker.replicas().read(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
+    restored.broker.settled(restored.broker.repairs().restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
+    assert_eq!(topic.history().retained().await.count(), 2);
 }
 
 #[tokio::test]
@@ -332,10 +358,12 @@ async fn messages_that_come_back_do_not_reach_a_channel_that_was_deleted_after_t
         let topic = restored.topic("t");
         let channels = ["lasting", "again"].map(|name| restored.consumer(&topic, name).channel);
         let (key, mut theirs) = greeting(&replica, &topic);
-        let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
-        let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
-        let ticket =
-            restored.broker.restore(&topic, &chunk, &theirs, |channel| channel.map_or(0, |_| deleted_ms));
+        let missing = restored.broker.repairs().missing_from_topic(&topic, &mut theirs).await;
+        let chunk = replica.broker.replicas().read(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
+        let ticket = restored
+            .broker
+            .repairs()
+            .restore(&topic, &chunk, &theirs, |channel| channel.map_or(0, |_| deleted_ms));
         restored.broker.settled(ticket).await.unwrap();
         assert_eq!(channels.map(|channel| channel.stats().depth), [1, depth]);
     }

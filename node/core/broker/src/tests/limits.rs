@@ -14,7 +14,7 @@ const SOON: Option<Duration> = Some(Duration::from_millis(1));
 async fn a_node_outlives_four_billion_connections() {
     let node = Fixture::start(Limits::default()).await;
     let topic = node.topic("t");
-    node.broker.next_client.store(u32::MAX.into(), Ordering::Relaxed);
+    node.broker.connections().next_client.store(u32::MAX.into(), Ordering::Relaxed);
     let consumers = [node.consumer(&topic, "c"), node.consumer(&topic, "c")];
     node.publish(&topic, &["1", "2"]).await;
     for (consumer, body) in consumers.iter().zip(["1", "2"]) {
@@ -92,7 +92,7 @@ async fn topics_channels_and_consumers_beyond_the_limit_find_room_when_others_ar
     let node = Fixture::start(limits).await;
     let (topic, other) = (node.topic("t"), TopicName::new("other").unwrap());
     let (first, second) = (node.consumer(&topic, "c"), ChannelName::new("second").unwrap());
-    let client = node.broker.connect(String::new(), String::new(), SystemTime::UNIX_EPOCH);
+    let client = node.broker.connections().connect(String::new(), String::new(), SystemTime::UNIX_EPOCH);
     assert_eq!(first.channel.subscribe(&client), Err(SubscribeError::TooManyConsumers));
     node.broker.leave(&topic, &first.channel, &first.client);
     assert_eq!(first.channel.subscribe(&client), Ok(()));

@@ -139,7 +139,7 @@ impl Fixture {
     /// Subscribe a consumer to a channel, which is created if needed.
     fn consumer(&self, topic: &Arc<Topic>, channel: &str) -> Consumer {
         let channel = topic.channel_or_create(&ChannelName::new(channel).unwrap()).unwrap();
-        let client = self.broker.connect(String::new(), String::new(), SystemTime::UNIX_EPOCH);
+        let client = self.broker.connections().connect(String::new(), String::new(), SystemTime::UNIX_EPOCH);
         channel.subscribe(&client).unwrap();
         Consumer { channel, client }
     }

@@ -45,7 +45,7 @@ async fn finished_twice() -> (Fixture, Arc<Topic>, Fixture) {
 }
 
 async fn replay(topic: &Topic) {
-    topic.replay(&topic.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
+    topic.history().replay(&topic.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
 }
 
 /// Have two messages fail, and wait for `delay` ms.
@@ -59,30 +59,30 @@ async fn fail_two(node: &Fixture, topic: &Arc<Topic>, delay: u64) {
 /// Serve the copy, or make its topic anew. `None` if it has no bodies.
 async fn serve(node: &Fixture) -> Option<Arc<Topic>> {
     commit(node).await;
-    node.broker.step_down(OWNER);
-    node.broker.take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
-    node.broker.served_for(OWNER).next()
+    node.broker.failovers().step_down(OWNER);
+    node.broker.failovers().take_over(OWNER, |_, _| false, |_| Vec::new(), |_| true);
+    node.broker.failovers().served_for(OWNER).next()
 }
 
 /// Take the steps of a handshake between two replicas, and return what `server` then serves.
 async fn meet(server: &Fixture, other: &Fixture) -> Arc<Topic> {
     commit(other).await;
-    let described = other.broker.describe_replica(&key()).unwrap();
+    let described = other.broker.replicas().describe(&key()).unwrap();
     let theirs = &Description::parse(&described)[&key()];
     if let Some(served) = serve(server).await {
-        server.broker.merge(&served, theirs, |_| false).await.unwrap();
+        server.broker.outgoing().merge(&served, theirs, |_| false).await.unwrap();
     }
     commit(server).await;
-    if let Some(news) = server.broker.replica_news(&described, |_, _, _| true) {
+    if let Some(news) = server.broker.replicas().news(&described, |_, _, _| true) {
         store(server, news).await;
     }
-    let missing = server.broker.missing_from_replica(&key(), theirs).await;
-    let mut missing = other.broker.read_replica(&key(), &missing).unwrap();
+    let missing = server.broker.repairs().missing_from_replica(&key(), theirs).await;
+    let mut missing = other.broker.replicas().read(&key(), &missing).unwrap();
     while let Some(chunk) = missing.read(1).await.unwrap() {
         store(server, chunk).await;
     }
     let served = serve(server).await.unwrap();
-    server.broker.merge(&served, theirs, |_| false).await.unwrap();
+    server.broker.outgoing().merge(&served, theirs, |_| false).await.unwrap();
     served
 }
 
@@ -90,7 +90,7 @@ async fn meet(server: &Fixture, other: &Fixture) -> Arc<Topic> {
 async fn left_after_return(owner: &Fixture, replica: &Fixture) -> u64 {
     commit(replica).await;
     let topic = owner.topic("t");
-    owner.broker.merge(&topic, &greeting(replica, &topic).1, |_| false).await.unwrap();
+    owner.broker.outgoing().merge(&topic, &greeting(replica, &topic).1, |_| false).await.unwrap();
     topic.channel("c").unwrap().unfinished()
 }
 
@@ -135,7 +135,7 @@ async fn a_restarted_owner_keeps_its_replay_from_a_replica_that_has_numbered_lat
     fail_two(&owner, &topic, 600_000).await;
     commit(&owner).await;
 
-    stale.broker.pass_change(1 << 59);
+    stale.broker.outgoing().pass_change(1 << 59);
     let served = serve(&stale).await.unwrap();
     served.set_channel_paused(&served.channel("c").unwrap(), true);
     assert_eq!(left_after_return(&owner, &stale).await, 2);
@@ -147,14 +147,14 @@ async fn a_checkpoint_has_the_replays_of_own_topics_and_of_copies() {
     let (owner, topic, _) = finished_twice().await;
     replay(&topic).await;
     replicate(&owner, &topic, &owner, ALL).await;
-    let known = topic.known_replays();
+    let known = topic.replication().known_replays();
 
     // It begins behind every segment, so that no record is read.
     let checkpoint = checkpoints::build(&owner.broker, owner.broker.segment_begun.now() + 1).await;
     bruit_journal::upkeep::write_checkpoint(&owner.broker.shared().store, &checkpoint).await.unwrap();
     let again = owner.killed().await;
     assert_eq!(known.len(), 1);
-    assert_eq!(again.topic("t").known_replays(), known);
+    assert_eq!(again.topic("t").replication().known_replays(), known);
     assert_eq!(again.broker.replicas.lock().known_replays(&key()), known);
 }
 
@@ -164,7 +164,7 @@ async fn a_replica_that_has_missed_a_replay_is_believed_about_the_other_messages
     owner.publish(&topic, &["3"]).await;
     replicate(&owner, &topic, &stale, (3, 4)).await;
     let first = Selector { numbers: Some(vec![1]), ..Selector::default() };
-    topic.replay(&topic.channel("c").unwrap(), &first, 0, false).await.unwrap();
+    topic.history().replay(&topic.channel("c").unwrap(), &first, 0, false).await.unwrap();
 
     stale.consumer(&serve(&stale).await.unwrap(), "c").consume(1).await;
     assert_eq!(left_after_return(&owner, &stale).await, 1);
@@ -220,9 +220,9 @@ async fn a_replay_stays_news_until_the_owner_has_all_its_messages() {
     assert_eq!(left_after_return(&owner, &server).await, 1);
 
     let mut theirs = greeting(&late, &topic).1;
-    let missing = owner.broker.missing_from_topic(&topic, &mut theirs).await;
-    let chunk = late.broker.read_replica(&key(), &missing).unwrap().read(1).await.unwrap().unwrap();
-    owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
+    let missing = owner.broker.repairs().missing_from_topic(&topic, &mut theirs).await;
+    let chunk = late.broker.replicas().read(&key(), &missing).unwrap().read(1).await.unwrap().unwrap();
+    owner.broker.settled(owner.broker.repairs().restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
     assert_eq!(left_after_return(&owner, &late).await, 3);
 }
 
@@ -237,7 +237,7 @@ async fn a_replay_does_not_come_back_to_a_channel_that_was_deleted_and_made_agai
 
     let mut theirs = greeting(&late, &topic).1;
     theirs.note_removed(old.name().clone(), RangeSet::from_iter([(1, 3)]));
-    owner.broker.merge(&topic, &theirs, |_| false).await.unwrap();
+    owner.broker.outgoing().merge(&topic, &theirs, |_| false).await.unwrap();
     assert_eq!(new.unfinished(), 0);
 }
 
@@ -250,10 +250,10 @@ async fn an_owner_believes_a_replica_about_a_new_channel_only_if_that_began_it_a
         owner.publish(&topic, &["1", "2", "3"]).await;
         replicate(&owner, &topic, &replica, ALL).await;
         let served = serve(&replica).await.unwrap();
-        served.begin_channel(&name, first_there, &RangeSet::default()).unwrap();
+        served.boundaries().begin_channel(&name, first_there, &RangeSet::default()).unwrap();
         replica.consumer(&served, "c").consume(1).await;
 
-        topic.begin_channel(&name, 1, &RangeSet::default()).unwrap();
+        topic.boundaries().begin_channel(&name, 1, &RangeSet::default()).unwrap();
         assert_eq!(left_after_return(&owner, &replica).await, left);
     }
 }
@@ -275,7 +275,8 @@ async fn a_replay_of_an_older_release_survives_a_stale_replica_too() {
         let ((owner, topic, stale), fresh) = (finished_twice().await, node().await);
         replicate(&owner, &topic, &fresh, ALL).await;
         replay(&topic).await;
-        let described = owner.broker.describe(&topic, owner.broker.reserve_changes(), 1).unwrap();
+        let described =
+            owner.broker.outgoing().describe(&topic, owner.broker.outgoing().reserve_changes(), 1).unwrap();
         let without_ids = described.filtered(|record| match record {
             Record::Redelivered { redeliveries, .. } => !redeliveries.iter().any(|it| is_marker(&it)),
             _ => true,
@@ -298,7 +299,7 @@ async fn a_stand_in_passes_on_dead_letters_and_retries_whose_bodies_it_lacks() {
     follow(&owner, &[("t/c", "max-attempts", "1")]);
     fail_two(&owner, &topic, 0).await;
     wait_for_depth(&topic, "c.dead", 2).await;
-    owner.broker.dead_letters_moved().await;
+    owner.broker.dead_letters().moved().await;
     replicate(&owner, &topic, &replica, ALL).await;
 
     owner.publish(&topic, &["new"]).await;
@@ -318,12 +319,16 @@ async fn redriven_in_failover() -> (Fixture, Arc<Topic>, Fixture) {
     owner.publish(&topic, &["1", "2"]).await;
     follow(&owner, &[("t", "keep", "7d"), ("t/c", "max-attempts", "1")]);
     fail_two(&owner, &topic, 0).await;
-    owner.broker.dead_letters_moved().await;
+    owner.broker.dead_letters().moved().await;
     replicate(&owner, &topic, &replica, ALL).await;
 
     let served = serve(&replica).await.unwrap();
     let [dead, source] = ["c.dead", "c"].map(|name| served.channel(name).unwrap());
-    let redriven = replica.broker.redrive(&served, (&dead, &source), &Selector::default(), 0, false).await;
+    let redriven = replica
+        .broker
+        .dead_letters()
+        .redrive(&served, (&dead, &source), &Selector::default(), 0, false)
+        .await;
     assert_eq!(redriven.unwrap().messages, 2);
     commit(&replica).await;
     (owner, topic, replica)
@@ -339,7 +344,8 @@ async fn a_redrive_in_a_failover_is_completed_after_an_interrupted_merge() {
         let (owner, topic, replica) = redriven_in_failover().await;
         let theirs = greeting(&replica, &topic).1;
         // The stream ends while the merge waits for the disk.
-        let mut merge = Box::pin(owner.broker.merge(&topic, &theirs, |_| false));
+        let outgoing = owner.broker.outgoing();
+        let mut merge = Box::pin(outgoing.merge(&topic, &theirs, |_| false));
         assert!(merge.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         drop(merge);
         assert_eq!(queued_and_dead(&owner), [2, 2]);
@@ -355,7 +361,7 @@ async fn a_redrive_in_a_failover_leaves_letters_that_have_died_again_even_if_the
     let (owner, topic, replica) = redriven_in_failover().await;
     left_after_return(&owner, &replica).await;
     fail_two(&owner, &topic, 0).await;
-    owner.broker.dead_letters_moved().await;
+    owner.broker.dead_letters().moved().await;
     left_after_return(&owner, &replica).await;
     assert_eq!(queued_and_dead(&owner), [0, 2]);
 
@@ -376,7 +382,7 @@ async fn a_late_replica_brings_back_neither_a_finished_redrive_nor_its_dead_lett
 
     follow(&replica, &[("t", "keep", "7d"), ("t/c", "max-attempts", "1")]);
     fail_two(&replica, &serve(&replica).await.unwrap(), 0).await;
-    replica.broker.dead_letters_moved().await;
+    replica.broker.dead_letters().moved().await;
     left_after_return(&owner, &replica).await;
     assert_eq!(queued_and_dead(&owner), [0, 0]);
 }

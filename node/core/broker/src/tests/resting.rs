@@ -41,7 +41,8 @@ async fn scheduled_messages_are_not_described_one_by_one_and_keep_their_time() {
         owner.try_publish(&topic, &["x"], Some(HOUR + Duration::from_secs(seconds))).await.unwrap();
     }
 
-    let description = owner.broker.describe(&topic, owner.broker.reserve_changes(), 1).unwrap();
+    let description =
+        owner.broker.outgoing().describe(&topic, owner.broker.outgoing().reserve_changes(), 1).unwrap();
     assert!(description.records.len() < 1_000, "{} bytes", description.records.len());
     assert_eq!(waiting_and_deferred(&*take_over(&owner, &topic, &replica).await), (0, COUNT));
 }
@@ -51,7 +52,7 @@ async fn scattered_retries_are_copied_as_one_run_and_only_they_are_served() {
     let (owner, _) = Fixture::simulated(16 * MIB, None).await;
     let (replica, _) = Fixture::simulated(16 * MIB, None).await;
     let served = take_over(&owner, &failures(&owner, COUNT as usize).await, &replica).await;
-    assert_eq!(replica.broker.replica_runs(served.key()).len(), 1);
+    assert_eq!(replica.broker.replicas().replica_runs(served.key()).len(), 1);
     assert_eq!(waiting_and_deferred(&served), (0, COUNT));
 }
 
@@ -64,8 +65,8 @@ async fn an_owner_that_returns_does_not_write_its_retries_again() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     disk.take_traffic();
 
-    owner.broker.hold_back(true);
-    owner.broker.merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
+    owner.broker.failovers().hold_back(true);
+    owner.broker.outgoing().merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
     owner.broker.settled(owner.broker.barrier()).await.unwrap();
     assert!(disk.take_traffic().written < 10 * COUNT);
     assert_eq!(waiting_and_deferred(&topic), (0, COUNT));
@@ -89,16 +90,18 @@ async fn a_search_reads_neither_scheduled_messages_nor_retries_one_by_one() {
     let (scheduled, retried) = (node.topic("s"), node.topic("t"));
     disk.take_traffic();
 
-    assert_eq!(scheduled.cancel(&containing("x"), true).await.unwrap().0.messages, COUNT);
+    assert_eq!(scheduled.history().cancel(&containing("x"), true).await.unwrap().0.messages, COUNT);
     let cancel = disk.take_traffic().read;
     let sweep = scheduled
+        .messages()
         .search_back(&containing("x"), |_, _| false, (u64::MAX, usize::MAX), |_, _| true)
         .await
         .unwrap();
     assert_eq!(sweep.messages, COUNT);
     let find = disk.take_traffic().read;
     let channel = retried.channel("c").unwrap();
-    let seen = retried.look(Some((&channel, None)), &containing("d"), (usize::MAX, usize::MAX)).await;
+    let seen =
+        retried.history().look(Some((&channel, None)), &containing("d"), (usize::MAX, usize::MAX)).await;
     assert_eq!(seen.unwrap().0.len() as u64, COUNT);
 
     let read = [cancel, find, disk.take_traffic().read];
@@ -118,6 +121,6 @@ async fn thousands_of_scattered_dead_letters_that_are_finished_in_a_failover_sta
     let served = take_over(&owner, &topic, &replica).await;
     replica.consumer(&served, "c.dead").consume(LETTERS).await;
     replica.broker.settled(replica.broker.barrier()).await.unwrap();
-    owner.broker.merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
+    owner.broker.outgoing().merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
     assert_eq!(topic.unfinished(), 0);
 }

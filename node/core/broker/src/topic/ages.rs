@@ -6,8 +6,11 @@ use std::time::Duration;
 
 use bruit_wire::nsq::MessageView;
 
-use super::{Topic, browse::split, times::came_before_in_memory};
-use crate::clock::{Clock, millis};
+use super::{browse::split, times::came_before_in_memory};
+use crate::{
+    clock::{Clock, millis},
+    topic::times::Positions,
+};
 
 /// If two ways to date a moment differ by more than this, the wall clock has been set since.
 const CLOCK_STEP_MS: u64 = 110;
@@ -35,12 +38,12 @@ impl CommitTimes {
     }
 }
 
-impl Topic {
+impl Positions<'_> {
     /// Where the messages begin that are younger than `age`. A publish and a subscription can follow each other within a
     /// millisecond, so this is more exact than [`first_within`](Self::first_within).
     pub async fn first_younger_than(&self, age: Duration) -> u64 {
-        let clock = &self.shared.clock;
-        if self.key.is_replica() {
+        let clock = &self.topic.shared.clock;
+        if self.topic.key.is_replica() {
             return match self.noted_end(millis(age)) {
                 Some(end) => end,
                 None => self.first_since(clock.mesh_ms().0.saturating_sub(millis(age))).await,
@@ -54,18 +57,18 @@ impl Topic {
             since_ns = lowest_ms * NANOS_PER_MS;
         }
         let first = self.first_since_exactly(self.surely_older(age), since_ns).await;
-        if millis(age) > clock.now() { first.min(self.core.lock().first) } else { first }
+        if millis(age) > clock.now() { first.min(self.topic.core.lock().first) } else { first }
     }
 
     async fn first_since_exactly(&self, floor: u64, since_ns: u64) -> u64 {
         let since_ms = since_ns / NANOS_PER_MS;
-        let (first, records) = if self.is_journalled() {
+        let (first, records) = if self.topic.is_journalled() {
             let first = self.came_before(floor, since_ms).await;
-            let Some(run) = self.with_tail(|tail| tail.run_from(first)) else { return first };
-            (first, self.read_run(&run).await.unwrap_or_default())
+            let Some(run) = self.topic.with_tail(|tail| tail.run_from(first)) else { return first };
+            (first, self.topic.messages().read_run(&run).await.unwrap_or_default())
         } else {
-            self.with_tail(|tail| {
-                let first = came_before_in_memory(tail, floor, since_ms, self.shared.clock.wall());
+            self.topic.with_tail(|tail| {
+                let first = came_before_in_memory(tail, floor, since_ms, self.topic.shared.clock.wall());
                 let later = tail.in_memory().filter(|(span, _)| span.end() > first);
                 (first, later.map(|(span, frames)| (span, frames.clone())).collect())
             })
@@ -82,8 +85,9 @@ impl Topic {
 
     /// A number below which all messages are older than `age`, whatever their stamps.
     fn surely_older(&self, age: Duration) -> u64 {
-        let (core, now, age_ms) = (self.core.lock(), self.shared.clock.now(), millis(age).saturating_add(2));
-        let tail = self.tail.lock();
+        let (core, now, age_ms) =
+            (self.topic.core.lock(), self.topic.shared.clock.now(), millis(age).saturating_add(2));
+        let tail = self.topic.tail.lock();
         let CommitTimes { last, before_step, .. } = core.commit_times;
         let ends = [(0, core.first), before_step, (last, tail.end())];
         let older = ends.into_iter().filter(|(at, _)| at.saturating_add(age_ms) <= now).map(|(_, end)| end);

@@ -12,8 +12,8 @@ use std::ops::Range;
 use bruit_journal::{Op, ranges::RangeSet};
 use bruit_policy::{bounds::Then, standing::Ruling};
 
-use super::{Core, Topic};
-use crate::channel::bounds::ROUNDING;
+use super::Core;
+use crate::{channel::bounds::ROUNDING, topic::waiting::Unclaimed};
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
@@ -38,91 +38,95 @@ impl Core {
     }
 }
 
-impl Topic {
+impl Unclaimed<'_> {
     /// How many messages the policy `unclaimed` has taken from the backlog since the node started.
-    pub fn unclaimed_count(&self) -> u64 {
-        self.core.lock().backlog.expired
+    pub fn count(&self) -> u64 {
+        self.topic.core.lock().backlog.expired
     }
 
     /// How long messages may wait for a first channel, in ms. `None` also while none may expire.
     pub(crate) fn backlog_age_limit(&self) -> Option<u64> {
-        let age = self.shared.policies().unclaimed(self.name().as_str())?;
-        let ruling = self.shared.standing.lock().on_expiry(self.shared.clock.now(), Then::Drop);
+        let age = self.topic.shared.policies().unclaimed(self.topic.name().as_str())?;
+        let ruling = self.topic.shared.standing.lock().on_expiry(self.topic.shared.clock.now(), Then::Drop);
         (ruling == Ruling::Act).then_some(age)
     }
 
     /// Find the messages at the front of the backlog that were published, and due, more than `age` ms ago.
     pub(crate) async fn overdue(&self, age: u64) -> Option<Overdue> {
-        if !self.core.lock().only_lacks_channel() {
+        if !self.topic.core.lock().only_lacks_channel() {
             return None;
         }
-        let lowest = self.shared.lowest_within(self.key(), age);
+        let lowest = self.topic.shared.lowest_within(self.topic.key(), age);
         let mark = self.waiting_from();
         // A topic in memory has no runs, and limits of its own.
-        let front = self.with_tail(|tail| tail.run_from(mark)).filter(|run| run.due < lowest.due)?;
+        let front = self.topic.with_tail(|tail| tail.run_from(mark)).filter(|run| run.due < lowest.due)?;
 
         // Mostly nothing is too old, which costs one look.
         let first = front.span.first.max(mark);
-        let young = lowest.stamp..=self.shared.clock.wall();
-        if self.published_ms(first).await.is_some_and(|published| young.contains(&published)) {
+        let young = lowest.stamp..=self.topic.shared.clock.wall();
+        if self.topic.messages().published_ms(first).await.is_some_and(|published| young.contains(&published))
+        {
             return None;
         }
 
-        let end = self.came_before(first, lowest.stamp).await;
+        let end = self.topic.positions().came_before(first, lowest.stamp).await;
         let waiting = self.unclaimed_among(first..end);
         let scheduled =
-            self.with_tail(|tail| waiting.ranges().find_map(|it| tail.due_from(lowest.due, it).next()));
+            self.topic.with_tail(|tail| waiting.ranges().find_map(|it| tail.due_from(lowest.due, it).next()));
         let end = scheduled.map_or(end, |numbers| numbers.start);
         (first < end).then_some(Overdue { numbers: mark..end, below_stamp: lowest.stamp })
     }
 
     /// Those of `numbers` that no lasting channel has got.
     pub(crate) fn unclaimed_among(&self, numbers: Range<u64>) -> RangeSet {
-        let all = RangeSet::from_iter([(self.unseen_from(), u64::MAX)]).union(self.waiting());
+        let all =
+            RangeSet::from_iter([(self.topic.messages().unseen_from(), u64::MAX)]).union(self.numbers());
         all.within(numbers.start, numbers.end).collect()
     }
 
     /// Have these messages wait no longer, unless the topic, the policy or the clock has changed since they were judged.
     pub(crate) fn expire_backlog(&self, overdue: &Overdue) {
-        let limit = self.backlog_age_limit().map(|age| self.shared.lowest_within(self.key(), age).stamp);
+        let limit =
+            self.backlog_age_limit().map(|age| self.topic.shared.lowest_within(self.topic.key(), age).stamp);
         let still_holds = limit.is_some_and(|limit| overdue.below_stamp <= limit + ROUNDING);
-        let mut core = self.core.lock();
-        let front = self.unseen_from().min(core.waiting.first().unwrap_or(u64::MAX));
+        let mut core = self.topic.core.lock();
+        let front = self.topic.messages().unseen_from().min(core.waiting.first().unwrap_or(u64::MAX));
         if !still_holds || !core.only_lacks_channel() || front != overdue.numbers.start {
             return;
         }
 
         core.backlog.expired += self.stop_waiting_below(&mut core, overdue.numbers.end);
-        let count = self.with_tail(|tail| tail.advance_to(overdue.numbers.end));
+        let count = self.topic.with_tail(|tail| tail.advance_to(overdue.numbers.end));
         if count > 0 {
             core.backlog.expired += count;
-            self.record_mark(&mut core, self.unseen_from());
+            self.record_mark(&mut core, self.topic.messages().unseen_from());
         }
     }
 
     /// Say once that the backlog will outgrow its limit of `age` ms, if it begins with a message for much later.
     pub(crate) fn warn_of_scheduled_front(&self, age: u64) {
-        let mut core = self.core.lock();
-        let front = self.unseen_from().min(core.waiting.first().unwrap_or(u64::MAX));
-        let due = self.with_tail(|tail| tail.run_from(front)).map_or(0, |run| run.due);
-        if due > self.shared.clock.wall() + age && core.only_lacks_channel() && !core.backlog.has_warned {
+        let mut core = self.topic.core.lock();
+        let front = self.topic.messages().unseen_from().min(core.waiting.first().unwrap_or(u64::MAX));
+        let due = self.topic.with_tail(|tail| tail.run_from(front)).map_or(0, |run| run.due);
+        if due > self.topic.shared.clock.wall() + age && core.only_lacks_channel() && !core.backlog.has_warned
+        {
             core.backlog.has_warned = true;
             tracing::warn!(
                 "despite the policy unclaimed, {} keeps all that follows a scheduled message until that is due. Give it a \
                  channel, or empty it",
-                self.name()
+                self.topic.name()
             );
         }
     }
 
     /// How far ephemeral channels have got, if the topic has no others and the journal has yet to be told.
     pub(crate) fn unrecorded_progress(&self) -> Option<u64> {
-        self.progress_beyond_journal(&self.core.lock())
+        self.progress_beyond_journal(&self.topic.core.lock())
     }
 
     /// Tell it.
     pub(crate) fn record_progress(&self) {
-        let mut core = self.core.lock();
+        let mut core = self.topic.core.lock();
         if let Some(mark) = self.progress_beyond_journal(&core) {
             self.record_mark(&mut core, mark);
         }
@@ -130,12 +134,13 @@ impl Topic {
 
     fn progress_beyond_journal(&self, core: &Core) -> Option<u64> {
         let followers = || core.channels.values().filter(|channel| channel.follows());
-        if core.deleted || !self.is_journalled() || followers().any(|it| !it.name().is_ephemeral()) {
+        if core.deleted || !self.topic.is_journalled() || followers().any(|it| !it.name().is_ephemeral()) {
             return None;
         }
         let recorded = core.backlog.recorded.max(core.hidden_at_start.start);
-        let mark =
-            self.with_tail(|tail| (tail.message_count > 0 || self.key.is_replica()).then_some(tail.mark()));
+        let mark = self
+            .topic
+            .with_tail(|tail| (tail.message_count > 0 || self.topic.key.is_replica()).then_some(tail.mark()));
         let mark = mark.filter(|mark| *mark > recorded)?;
 
         let unfinished = followers().map(|channel| {
@@ -145,17 +150,18 @@ impl Topic {
         let Some(unfinished) = unfinished.min() else {
             // The last one may have gone since. The events topic records its mark at each publish.
             let has_passed =
-                self.with_tail(|tail| tail.run_from(recorded)).is_some_and(|run| run.span.first < mark);
-            return (has_passed && !self.is_reserved()).then_some(mark);
+                self.topic.with_tail(|tail| tail.run_from(recorded)).is_some_and(|run| run.span.first < mark);
+            return (has_passed && !self.topic.is_reserved()).then_some(mark);
         };
         // A failover delivers what is unfinished. But one message that keeps failing must not pin all behind it.
-        let newest = self.with_tail(|tail| tail.last_messages(self.shared.limits.mem_queue_size as u64));
+        let newest =
+            self.topic.with_tail(|tail| tail.last_messages(self.topic.shared.limits.mem_queue_size as u64));
         Some(unfinished.max(newest).min(mark)).filter(|progress| *progress > recorded)
     }
 
     fn record_mark(&self, core: &mut Core, mark: u64) {
         core.backlog.recorded = mark;
         // An empty range moves the mark and drops nothing.
-        self.change(core, None, Op::TopicEmptied { from: mark, to: mark });
+        self.topic.change(core, None, Op::TopicEmptied { from: mark, to: mark });
     }
 }

@@ -10,7 +10,10 @@ use bruit_journal::{LEFT_OUT, Op, Run, Span, admission::Refused, checkpoint::Top
 use bruit_wire::ChannelName;
 
 use super::{Topic, waiting::HOLDER};
-use crate::channel::{Channel, boundaries::Reentries};
+use crate::{
+    channel::{Channel, boundaries::Reentries},
+    topic::times::Positions,
+};
 
 /// How far one owner's log of a topic had got at some moment. The default has seen nothing.
 #[derive(Debug, Default, Clone)]
@@ -24,7 +27,7 @@ pub struct Position {
     pub used: RangeSet,
     /// From the first to behind the last dead letter of the channel in question.
     pub dead_letters: (u64, u64),
-    /// See [`Topic::waiting`].
+    /// See [`Unclaimed::numbers`](crate::Unclaimed::numbers).
     pub waiting: RangeSet,
     pub(crate) reentries: BTreeMap<ChannelName, Reentries>,
 }
@@ -62,23 +65,6 @@ impl Topic {
         name.map_or_else(|| self.channels(), |name| self.channel(name.as_str()).into_iter().collect())
     }
 
-    /// The position now, for one channel or for all.
-    pub fn position(&self, channel: Option<&ChannelName>) -> Position {
-        let (mark, end) = self.with_tail(|tail| (tail.mark(), tail.end()));
-        let dead_channel =
-            channel.and_then(|name| self.channel(dead_letter_channel(self.name(), name)?.as_str()));
-        let dead = dead_channel.map(|channel| channel.cursor_and_held().1).unwrap_or_default();
-        let dead_letters = hull(dead.iter());
-        let waiting = self.waiting();
-        Position { dead_letters, waiting, ..self.position_at(mark, end, channel, Channel::reentries) }
-    }
-
-    /// The position at which the node's previous process left the topic.
-    pub fn position_at_start(&self, channel: Option<&ChannelName>) -> Position {
-        let hidden = self.core.lock().hidden_at_start.clone();
-        self.position_at(hidden.start, hidden.end, channel, Channel::recovered_reentries)
-    }
-
     fn position_at(
         &self,
         mark: u64,
@@ -87,103 +73,13 @@ impl Topic {
         read: fn(&Channel) -> Reentries,
     ) -> Position {
         let reentries = self.channels_named(channel).iter().map(|it| (it.name().clone(), read(it))).collect();
-        Position { mark, end, used: used_numbers(&self.stored(end)), reentries, ..Position::default() }
-    }
-
-    /// Whether it has no message on disk, finished or not.
-    pub fn is_bare(&self) -> bool {
-        self.with_tail(|tail| tail.run_from(0).is_none())
-    }
-
-    /// The messages on disk with numbers below `end`, finished or not.
-    pub fn stored(&self, end: u64) -> RangeSet {
-        self.with_tail(|tail| tail.existing(0..end)).into_iter().collect()
-    }
-
-    /// The messages that a channel has yet to finish, or that none sees yet. Unlike the [backlog](Self::backlog), this leaves out
-    /// scheduled messages that were finished ahead of a channel's cursor.
-    pub fn wanted(&self) -> RangeSet {
-        let mut wanted = RangeSet::from_iter([(self.unseen_from(), u64::MAX)]).union(self.waiting());
-        for channel in self.channels() {
-            wanted.extend(channel.holding().ranges(None, u64::MAX).iter());
+        Position {
+            mark,
+            end,
+            used: used_numbers(&self.positions().stored(end)),
+            reentries,
+            ..Position::default()
         }
-        wanted.intersection(&self.stored(u64::MAX))
-    }
-
-    /// Drop these `numbers` from a channel, and return how many messages that were. Redriven, replayed and dead messages
-    /// go only if they were there at the position that was `seen`. So doing it again takes nothing more.
-    pub fn cut_channel(&self, channel: &Arc<Channel>, numbers: &RangeSet, seen: &Position) -> u64 {
-        let mut core = self.core.lock();
-        let (count, below) =
-            channel.cut(numbers, seen.reentries.get(channel.name()).unwrap_or(&Reentries::default()));
-        let end = below.min(self.tail.lock().mark());
-        if end >= channel.began() {
-            channel.begin_at(0);
-        }
-        // Unlike FINs, this record is synced, and speaks for the numbers that only a replica has.
-        if end > 0 || (count > 0 && !self.key.is_replica()) {
-            self.change(&mut core, Some(channel.name()), Op::ChannelEmptied { end });
-        }
-        count
-    }
-
-    /// Drop the oldest messages that no channel sees yet, as far as they are among `numbers`. Return how many that were.
-    pub fn cut_hidden(self: &Arc<Self>, numbers: &RangeSet) -> u64 {
-        let waiting = self.stop_waiting(&mut self.core.lock(), numbers);
-        let mark = self.unseen_from();
-        let mut later = self.stored(u64::MAX).difference(numbers).within(mark, u64::MAX);
-        let limit = later.next().map_or(u64::MAX, |(first, _)| first);
-        let Some((_, end)) = numbers.within(mark, limit.min(self.end())).last() else { return waiting };
-
-        let count = match self.is_journalled() {
-            true => self.stored(end).within(mark, end).map(|(first, end)| end - first).sum(),
-            false => self.stats().depth,
-        };
-        self.empty_below(if self.is_journalled() { end } else { u64::MAX });
-        waiting + count
-    }
-
-    /// Remove those of `numbers` from the history that every channel has finished. No publish repeats any of them from now on.
-    pub fn cut_history(&self, numbers: &RangeSet) {
-        self.with_dedupe(|dedupe| dedupe.forget(numbers));
-
-        let retention = self.retention();
-        let gone = self.stored(retention.mark).intersection(numbers).difference(&self.wanted());
-        let mut core = self.core.lock();
-        for (from, to) in gone.iter() {
-            let mut tail = self.tail.lock();
-            if tail.redeliveries != retention.redeliveries {
-                // A replay has just made some of them unfinished.
-                return;
-            }
-            tail.forget_finished(from..to);
-            drop(tail);
-            self.change(&mut core, None, Op::TopicEmptied { from, to });
-        }
-    }
-
-    /// Have a channel begin with the message `first`, and leave out those that were `removed` since. A channel that exists gets
-    /// what lies before its beginning so far.
-    ///
-    /// # Errors
-    /// The topic is being deleted, or has reached its limit of channels.
-    pub fn begin_channel(
-        self: &Arc<Self>,
-        name: &ChannelName,
-        first: u64,
-        removed: &RangeSet,
-    ) -> Result<Arc<Channel>, Refused> {
-        let is_new = self.channel(name.as_str()).is_none();
-        let unwanted = self.cancelled().union(removed.clone());
-        let channel = self.channel_or_create_at(name, first, &unwanted, u64::MAX)?;
-        if is_new && !self.key.is_replica() && self.with_tail(|tail| tail.run_from(first).is_some()) {
-            // A replica may have these messages, and begin the same channel behind them. It would call them finished.
-            let end = self.stage.lock().next();
-            channel.note_backlog(end);
-        }
-        self.extend_channel(&channel, first..channel.began(), removed);
-        channel.note_beginning();
-        Ok(channel)
     }
 
     /// Give a channel messages from before its beginning, except those that were `removed` or cancelled.
@@ -226,81 +122,6 @@ impl Topic {
         self.shared.has_backdated.store(true, Ordering::Relaxed);
     }
 
-    /// Where the messages begin that may have come after a replica had seen the log up to `end`. That is earlier if this node
-    /// was restored from a backup, and has numbered its messages below those of the life that it lost.
-    pub fn first_after(&self, end: u64) -> u64 {
-        let core = self.core.lock();
-        let is_set_back = end > self.tail.lock().end() || !core.reissued.is_empty();
-        if is_set_back && !self.key.is_replica() { end.min(core.first) } else { end }
-    }
-
-    /// Where the messages of the last `age_ms` begin. Only for the node's own topics, which its own clock has stamped.
-    pub async fn first_within(&self, age_ms: u64) -> u64 {
-        self.first_since(self.shared.clock.stamp_before(age_ms)).await
-    }
-
-    /// Note how far a served copy reaches now.
-    pub fn note_end(&self) {
-        self.with_tail(|tail| tail.progress.note(tail.end(), self.shared.clock.now()));
-    }
-
-    /// How far it is known to have reached `age_ms` ago. That needs no timestamps, which another node's clock has made.
-    pub fn noted_end(&self, age_ms: u64) -> Option<u64> {
-        self.with_tail(|tail| tail.progress.end_before(age_ms, self.shared.clock.now()))
-    }
-
-    /// Where the messages begin that were stamped `time_ms` or later.
-    pub async fn first_since(&self, time_ms: u64) -> u64 {
-        self.came_before(0, time_ms).await
-    }
-
-    /// Go on as a new topic with the messages that have outlived a deletion, and with the `lasting` channels.
-    pub fn outlive_deletion(self: &Arc<Self>, lasting: &[ChannelName]) {
-        self.renew(0, lasting);
-        let mut stage = self.stage.lock();
-        stage.dedupe = None;
-        self.follow_dedupe(&mut stage, &self.shared.policies());
-    }
-
-    /// Drop the messages below `end` and all channels but the `lasting` ones, as if the topic had been deleted there.
-    pub(crate) fn renew(self: &Arc<Self>, end: u64, lasting: &[ChannelName]) {
-        self.empty_below(end);
-        for channel in self.channels() {
-            self.empty_channel_below(&channel, end);
-        }
-        let unfinished = self.retention().lowest();
-
-        let stays = |name: &ChannelName| {
-            lasting
-                .iter()
-                .any(|one| one == name || dead_letter_channel(self.name(), one).as_ref() == Some(name))
-        };
-        let mut core = self.core.lock();
-        let (staying, going): (_, BTreeMap<_, _>) =
-            std::mem::take(&mut core.channels).into_iter().partition(|(name, _)| stays(name));
-        core.channels = staying;
-        going.values().for_each(|channel| channel.delete());
-
-        // As in any topic without channels, what is left waits for the first one.
-        if !core.channels.values().any(|channel| channel.follows()) {
-            self.tail.lock().rewind(unfinished.max(end));
-        }
-        let mark = self.tail.lock().mark();
-        for name in going.keys() {
-            self.change(&mut core, Some(name), Op::ChannelDeleted { mark });
-        }
-        core.restored.clear();
-        core.renewals += 1;
-        if !self.key.is_replica() {
-            self.shared.changes.note(self.name(), None);
-        }
-    }
-
-    /// How often the topic has outlived a deletion. Each time, it is a new instance for the mesh.
-    pub fn renewals(&self) -> u64 {
-        self.core.lock().renewals
-    }
-
     /// Find a channel, or create it with the messages from `first` on that were not `removed`. An ephemeral one leaves those
     /// before `since` [waiting](super::waiting), and the first lasting one gets them.
     pub(super) fn channel_or_create_at(
@@ -326,11 +147,11 @@ impl Topic {
         }
 
         if name.is_ephemeral() {
-            self.keep_from_listener(&mut core, since);
+            self.unclaimed().keep_from_listener(&mut core, since);
         }
         let is_lasting = self.storage(name).follows && !name.is_ephemeral();
         let waiting = core.waiting.first().filter(|_| is_lasting && !core.has_lasting_channel());
-        let own_start = first.max(1).min(self.unseen_from());
+        let own_start = first.max(1).min(self.messages().unseen_from());
         let (start, queue) = self.queue_from(name, waiting.map_or(first, |it| it.min(first)));
         tracing::debug!("channel {name} of {} begins at {start}", self.key);
         let channel = self.make_channel(name.clone(), queue);
@@ -346,7 +167,7 @@ impl Topic {
         if waiting.is_some() {
             // What lies between was published for listeners.
             channel.finish_ranges(&core.waiting.numbers.missing(start.min(own_start), own_start).collect());
-            self.note_taken(&mut core, &channel);
+            self.unclaimed().note_taken(&mut core, &channel);
         }
         if let Some(finished) = core.finished_elsewhere.remove(name) {
             channel.finish_ranges(&finished);
@@ -388,5 +209,223 @@ impl Topic {
         let clock = &self.shared.clock;
         let monotonic = |due| (due > clock.wall()).then(|| clock.monotonic(due));
         (first, Queue::beginning_at(first, &tail, storage, monotonic))
+    }
+}
+
+impl Positions<'_> {
+    /// The position now, for one channel or for all.
+    pub(crate) fn position(&self, channel: Option<&ChannelName>) -> Position {
+        let (mark, end) = self.topic.with_tail(|tail| (tail.mark(), tail.end()));
+        let dead_channel = channel
+            .and_then(|name| self.topic.channel(dead_letter_channel(self.topic.name(), name)?.as_str()));
+        let dead = dead_channel.map(|channel| channel.cursor_and_held().1).unwrap_or_default();
+        let dead_letters = hull(dead.iter());
+        let waiting = self.topic.unclaimed().numbers();
+        Position { dead_letters, waiting, ..self.topic.position_at(mark, end, channel, Channel::reentries) }
+    }
+
+    /// The position at which the node's previous process left the topic.
+    pub fn position_at_start(&self, channel: Option<&ChannelName>) -> Position {
+        let hidden = self.topic.core.lock().hidden_at_start.clone();
+        self.topic.position_at(hidden.start, hidden.end, channel, Channel::recovered_reentries)
+    }
+
+    /// Whether it has no message on disk, finished or not.
+    pub fn is_bare(&self) -> bool {
+        self.topic.with_tail(|tail| tail.run_from(0).is_none())
+    }
+
+    /// The messages on disk with numbers below `end`, finished or not.
+    pub fn stored(&self, end: u64) -> RangeSet {
+        self.topic.with_tail(|tail| tail.existing(0..end)).into_iter().collect()
+    }
+
+    /// The messages that a channel has yet to finish, or that none sees yet. Unlike the [backlog](crate::Replicated::backlog), this leaves out
+    /// scheduled messages that were finished ahead of a channel's cursor.
+    pub fn wanted(&self) -> RangeSet {
+        let mut wanted = RangeSet::from_iter([(self.topic.messages().unseen_from(), u64::MAX)])
+            .union(self.topic.unclaimed().numbers());
+        for channel in self.topic.channels() {
+            wanted.extend(channel.holding().ranges(None, u64::MAX).iter());
+        }
+        wanted.intersection(&self.stored(u64::MAX))
+    }
+
+    /// Where the messages begin that may have come after a replica had seen the log up to `end`. That is earlier if this node
+    /// was restored from a backup, and has numbered its messages below those of the life that it lost.
+    pub fn first_after(&self, end: u64) -> u64 {
+        let core = self.topic.core.lock();
+        let is_set_back = end > self.topic.tail.lock().end() || !core.reissued.is_empty();
+        if is_set_back && !self.topic.key.is_replica() { end.min(core.first) } else { end }
+    }
+
+    /// Where the messages of the last `age_ms` begin. Only for the node's own topics, which its own clock has stamped.
+    pub async fn first_within(&self, age_ms: u64) -> u64 {
+        self.first_since(self.topic.shared.clock.stamp_before(age_ms)).await
+    }
+
+    /// Note how far a served copy reaches now.
+    pub fn note_end(&self) {
+        self.topic.with_tail(|tail| tail.progress.note(tail.end(), self.topic.shared.clock.now()));
+    }
+
+    /// How far it is known to have reached `age_ms` ago. That needs no timestamps, which another node's clock has made.
+    pub fn noted_end(&self, age_ms: u64) -> Option<u64> {
+        self.topic.with_tail(|tail| tail.progress.end_before(age_ms, self.topic.shared.clock.now()))
+    }
+
+    /// Where the messages begin that were stamped `time_ms` or later.
+    pub async fn first_since(&self, time_ms: u64) -> u64 {
+        self.came_before(0, time_ms).await
+    }
+}
+
+/// Begins and ends a topic's channels at positions or times that the cluster has decided.
+#[derive(Debug, Clone, Copy)]
+pub struct Boundaries<'a> {
+    pub(crate) topic: &'a Arc<Topic>,
+}
+
+impl Topic {
+    /// Begins and ends a topic's channels at positions or times that the cluster has decided.
+    pub const fn boundaries(self: &Arc<Self>) -> Boundaries<'_> {
+        Boundaries { topic: self }
+    }
+}
+
+impl Boundaries<'_> {
+    /// Drop these `numbers` from a channel, and return how many messages that were. Redriven, replayed and dead messages
+    /// go only if they were there at the position that was `seen`. So doing it again takes nothing more.
+    pub fn cut_channel(&self, channel: &Arc<Channel>, numbers: &RangeSet, seen: &Position) -> u64 {
+        let mut core = self.topic.core.lock();
+        let (count, below) =
+            channel.cut(numbers, seen.reentries.get(channel.name()).unwrap_or(&Reentries::default()));
+        let end = below.min(self.topic.tail.lock().mark());
+        if end >= channel.began() {
+            channel.begin_at(0);
+        }
+        // Unlike FINs, this record is synced, and speaks for the numbers that only a replica has.
+        if end > 0 || (count > 0 && !self.topic.key.is_replica()) {
+            self.topic.change(&mut core, Some(channel.name()), Op::ChannelEmptied { end });
+        }
+        count
+    }
+
+    /// Drop the oldest messages that no channel sees yet, as far as they are among `numbers`. Return how many that were.
+    pub fn cut_hidden(&self, numbers: &RangeSet) -> u64 {
+        let waiting = self.topic.unclaimed().stop_waiting(&mut self.topic.core.lock(), numbers);
+        let mark = self.topic.messages().unseen_from();
+        let mut later = self.topic.positions().stored(u64::MAX).difference(numbers).within(mark, u64::MAX);
+        let limit = later.next().map_or(u64::MAX, |(first, _)| first);
+        let Some((_, end)) = numbers.within(mark, limit.min(self.topic.messages().end())).last() else {
+            return waiting;
+        };
+
+        let count = match self.topic.is_journalled() {
+            true => {
+                self.topic.positions().stored(end).within(mark, end).map(|(first, end)| end - first).sum()
+            }
+            false => self.topic.stats().depth,
+        };
+        self.topic.empty_below(if self.topic.is_journalled() { end } else { u64::MAX });
+        waiting + count
+    }
+
+    /// Remove those of `numbers` from the history that every channel has finished. No publish repeats any of them from now on.
+    pub fn cut_history(&self, numbers: &RangeSet) {
+        self.topic.with_dedupe(|dedupe| dedupe.forget(numbers));
+
+        let retention = self.topic.retention();
+        let gone = self
+            .topic
+            .positions()
+            .stored(retention.mark)
+            .intersection(numbers)
+            .difference(&self.topic.positions().wanted());
+        let mut core = self.topic.core.lock();
+        for (from, to) in gone.iter() {
+            let mut tail = self.topic.tail.lock();
+            if tail.redeliveries != retention.redeliveries {
+                // A replay has just made some of them unfinished.
+                return;
+            }
+            tail.forget_finished(from..to);
+            drop(tail);
+            self.topic.change(&mut core, None, Op::TopicEmptied { from, to });
+        }
+    }
+
+    /// Have a channel begin with the message `first`, and leave out those that were `removed` since. A channel that exists gets
+    /// what lies before its beginning so far.
+    ///
+    /// # Errors
+    /// The topic is being deleted, or has reached its limit of channels.
+    pub fn begin_channel(
+        &self,
+        name: &ChannelName,
+        first: u64,
+        removed: &RangeSet,
+    ) -> Result<Arc<Channel>, Refused> {
+        let is_new = self.topic.channel(name.as_str()).is_none();
+        let unwanted = self.topic.cancelled().union(removed.clone());
+        let channel = self.topic.channel_or_create_at(name, first, &unwanted, u64::MAX)?;
+        if is_new
+            && !self.topic.key.is_replica()
+            && self.topic.with_tail(|tail| tail.run_from(first).is_some())
+        {
+            // A replica may have these messages, and begin the same channel behind them. It would call them finished.
+            let end = self.topic.stage.lock().next();
+            channel.note_backlog(end);
+        }
+        self.topic.extend_channel(&channel, first..channel.began(), removed);
+        channel.note_beginning();
+        Ok(channel)
+    }
+
+    /// Go on as a new topic with the messages that have outlived a deletion, and with the `lasting` channels.
+    pub fn outlive_deletion(&self, lasting: &[ChannelName]) {
+        self.renew(0, lasting);
+        let mut stage = self.topic.stage.lock();
+        stage.dedupe = None;
+        self.topic.follow_dedupe(&mut stage, &self.topic.shared.policies());
+    }
+
+    /// Drop the messages below `end` and all channels but the `lasting` ones, as if the topic had been deleted there.
+    pub(crate) fn renew(&self, end: u64, lasting: &[ChannelName]) {
+        self.topic.empty_below(end);
+        for channel in self.topic.channels() {
+            self.topic.empty_channel_below(&channel, end);
+        }
+        let unfinished = self.topic.retention().lowest();
+
+        let stays = |name: &ChannelName| {
+            lasting
+                .iter()
+                .any(|one| one == name || dead_letter_channel(self.topic.name(), one).as_ref() == Some(name))
+        };
+        let mut core = self.topic.core.lock();
+        let (staying, going): (_, BTreeMap<_, _>) =
+            std::mem::take(&mut core.channels).into_iter().partition(|(name, _)| stays(name));
+        core.channels = staying;
+        going.values().for_each(|channel| channel.delete());
+
+        // As in any topic without channels, what is left waits for the first one.
+        if !core.channels.values().any(|channel| channel.follows()) {
+            self.topic.tail.lock().rewind(unfinished.max(end));
+        }
+        let mark = self.topic.tail.lock().mark();
+        for name in going.keys() {
+            self.topic.change(&mut core, Some(name), Op::ChannelDeleted { mark });
+        }
+        core.restored.clear();
+        core.renewals += 1;
+        if !self.topic.key.is_replica() {
+            self.topic.shared.changes.note(self.topic.name(), None);
+        }
+    }
+
+    /// How often the topic has outlived a deletion. Each time, it is a new instance for the mesh.
+    pub fn renewals(&self) -> u64 {
+        self.topic.core.lock().renewals
     }
 }

@@ -8,7 +8,7 @@ use bruit_wire::nsq;
 use bytes::Bytes;
 
 use super::Topic;
-use crate::{channel::Channel, regrouping::INTERACTIVE_WAIT};
+use crate::{channel::Channel, regrouping::INTERACTIVE_WAIT, topic::boundaries::Boundaries};
 
 /// Most bytes of short runs that are read together.
 const NEIGHBOURS_MAX: usize = 256 * 1024;
@@ -22,16 +22,29 @@ pub struct Browsed {
     pub next: u64,
 }
 
+/// Reads a topic's messages beside its channels, and changes nothing.
+#[derive(Debug, Clone, Copy)]
+pub struct Messages<'a> {
+    pub(crate) topic: &'a Topic,
+}
+
 impl Topic {
+    /// Reads a topic's messages beside its channels, and changes nothing.
+    pub const fn messages(&self) -> Messages<'_> {
+        Messages { topic: self }
+    }
+}
+
+impl Messages<'_> {
     /// The number of the next message that is committed.
     pub fn end(&self) -> u64 {
-        self.with_tail(|tail| tail.end())
+        self.topic.with_tail(|tail| tail.end())
     }
 
     /// The number from which on the topic has its last `count` messages.
     pub fn last(&self, count: u64) -> u64 {
-        let is_journalled = self.is_journalled();
-        self.with_tail(|tail| {
+        let is_journalled = self.topic.is_journalled();
+        self.topic.with_tail(|tail| {
             if is_journalled { tail.last_messages(count) } else { tail.end().saturating_sub(count) }
         })
     }
@@ -39,7 +52,7 @@ impl Topic {
     /// How many messages were published with the numbers `from..to`, whether or not they are still there. The gap that
     /// a start leaves counts for none.
     pub fn published_between(&self, from: u64, to: u64) -> u64 {
-        let gaps = self.with_tail(|tail| tail.gaps(from..to));
+        let gaps = self.topic.with_tail(|tail| tail.gaps(from..to));
         let gaps = gaps.ranges().map(|gap| gap.end - gap.start);
         to.saturating_sub(from) - gaps.filter(|gap| *gap >= LEFT_OUT).sum::<u64>()
     }
@@ -53,10 +66,10 @@ impl Topic {
         let mut browsed = Browsed { messages: Vec::new(), next: from };
         let mut size = 0;
         while browsed.messages.len() < count && size < bytes {
-            let found = self.with_tail(|tail| tail.browse(browsed.next));
+            let found = self.topic.with_tail(|tail| tail.browse(browsed.next));
             let records = match found {
                 Lookup::Cached(span, frames) => vec![(span, frames)],
-                Lookup::Cold(run) if self.shared.regrouping.await_for(&run, INTERACTIVE_WAIT).await => {
+                Lookup::Cold(run) if self.topic.shared.regrouping.await_for(&run, INTERACTIVE_WAIT).await => {
                     continue;
                 }
                 Lookup::Cold(run) => match self
@@ -66,6 +79,7 @@ impl Topic {
                     // The cleaner has moved the messages meanwhile.
                     Err(_)
                         if self
+                            .topic
                             .with_tail(|tail| tail.run_from(browsed.next))
                             .is_none_or(|now| now.segment != run.segment) =>
                     {
@@ -97,7 +111,8 @@ impl Topic {
     /// The runs to read in one go, for up to `count` messages and `bytes`. Scheduled messages are a run each.
     fn with_neighbours(&self, run: Run, count: usize, bytes: usize) -> Vec<Run> {
         let mut runs = vec![run];
-        let near = self.with_tail(|tail| tail.runs_near(run.span.first, bytes.min(NEIGHBOURS_MAX) as u32));
+        let near =
+            self.topic.with_tail(|tail| tail.runs_near(run.span.first, bytes.min(NEIGHBOURS_MAX) as u32));
         // The cleaner may just have moved it.
         if near.first() == Some(&run) {
             let pairs = near.windows(2).take_while(|pair| {
@@ -115,7 +130,7 @@ impl Topic {
 
     /// Damaged messages at the end come without frames, so that a reader gets past them.
     async fn read_runs(&self, runs: &[Run]) -> io::Result<Vec<(Span, Bytes)>> {
-        let records = self.store().read_runs(self.key(), runs).await?;
+        let records = self.topic.store().read_runs(self.topic.key(), runs).await?;
         let mut found = Vec::from_iter(records.into_iter().map(|record| (record.span, record.frames)));
         let reached = found.last().map_or(0, |(span, _)| span.end());
         let damaged = runs.iter().filter(|run| run.span.end() > reached);
@@ -126,9 +141,9 @@ impl Topic {
     /// When the message `sequence`, or one shortly before it, was published, in milliseconds since 1970. `None` if it is
     /// gone, or cannot be read.
     pub async fn published_ms(&self, sequence: u64) -> Option<u64> {
-        let nanoseconds = match self.with_tail(|tail| tail.browse(sequence)) {
+        let nanoseconds = match self.topic.with_tail(|tail| tail.browse(sequence)) {
             Lookup::Cached(_, frames) => nsq::MessageView::parse_frame(&split(&frames).next()?)?.timestamp,
-            Lookup::Cold(run) => self.store().published(&run).await.ok()?.1,
+            Lookup::Cold(run) => self.topic.store().published(&run).await.ok()?.1,
             Lookup::Skip(_) | Lookup::End => return None,
         };
         u64::try_from(nanoseconds / 1_000_000).ok()
@@ -142,24 +157,26 @@ impl Topic {
 
     /// How much longer the message `sequence` is scheduled to wait, in ms.
     pub fn delay_left(&self, sequence: u64) -> u64 {
-        self.with_tail(|tail| tail.due(sequence)).saturating_sub(self.shared().clock.wall())
+        self.topic.with_tail(|tail| tail.due(sequence)).saturating_sub(self.topic.shared().clock.wall())
     }
 
     /// The number from which on no channel sees the messages yet.
     pub fn unseen_from(&self) -> u64 {
-        self.with_tail(|tail| tail.mark())
+        self.topic.with_tail(|tail| tail.mark())
     }
+}
 
+impl Boundaries<'_> {
     /// Drop messages that were published up to `time_ms` and that no channel sees yet.
-    pub async fn empty_until(self: &Arc<Self>, time_ms: u64) {
-        let end = self.sequence_at(time_ms).await;
-        self.empty_below(end);
+    pub async fn empty_until(&self, time_ms: u64) {
+        let end = self.topic.positions().sequence_at(time_ms).await;
+        self.topic.empty_below(end);
     }
 
     /// Drop the messages that a channel had at `time_ms`.
-    pub async fn empty_channel_until(self: &Arc<Self>, channel: &Arc<Channel>, time_ms: u64) {
-        let end = self.sequence_at(time_ms).await;
-        self.empty_channel_as_of(channel, end, time_ms);
+    pub async fn empty_channel_until(&self, channel: &Arc<Channel>, time_ms: u64) {
+        let end = self.topic.positions().sequence_at(time_ms).await;
+        self.topic.empty_channel_as_of(channel, end, time_ms);
     }
 }
 

@@ -56,13 +56,13 @@ impl Topic {
         if core.deleted || core.channels.values().any(|channel| channel.follows()) {
             return;
         }
-        self.stop_waiting(&mut core, numbers);
+        self.unclaimed().stop_waiting(&mut core, numbers);
         let end = numbers.iter().last().map_or(0, |(_, end)| end);
         if self.with_tail(|tail| tail.mark() >= tail.end().min(end)) {
             return;
         }
         let passed = RangeSet::from_iter(self.with_tail(|tail| tail.existing(tail.mark()..end)));
-        self.keep_waiting(&mut core, &passed.difference(numbers));
+        self.unclaimed().keep_waiting(&mut core, &passed.difference(numbers));
 
         let mark = self.with_tail(|tail| {
             tail.advance();

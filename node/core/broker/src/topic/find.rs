@@ -5,8 +5,8 @@ use std::{io, time::Duration};
 use bruit_wire::nsq::MessageView;
 use tokio::time::Instant;
 
-use super::{Topic, history::Selector};
-use crate::turns::Turns;
+use super::history::Selector;
+use crate::{topic::browse::Messages, turns::Turns};
 
 /// Most stretches that one sweep goes through. Each costs a read.
 const SPANS_MAX: usize = 16 * 1024;
@@ -28,7 +28,7 @@ pub struct Sweep {
     pub rest: Option<u64>,
 }
 
-impl Topic {
+impl Messages<'_> {
     /// Call `take` with the selected messages whose numbers are `below` one, newest first, until it returns false or about
     /// `bytes` are read. A message of the wanted time and number may have any content if it `is_also_meant`.
     ///
@@ -41,7 +41,7 @@ impl Topic {
         (below, bytes): (u64, usize),
         mut take: impl FnMut(u64, &MessageView<'_>) -> bool,
     ) -> io::Result<Sweep> {
-        let mut ranges = self.between(wanted).await;
+        let mut ranges = self.topic.history().between(wanted).await;
         ranges.remove(below, u64::MAX);
         let (mut sweep, began) = (Sweep::default(), Instant::now());
         let Some(((lowest, _), (_, end))) = ranges.iter().next().zip(ranges.iter().last()) else {
@@ -50,7 +50,7 @@ impl Topic {
 
         let fits = wanted.matcher();
         let mut turns = Turns::new(wanted.only.as_deref());
-        let spans = self.with_tail(|tail| tail.spans_below(end, SPANS_MAX));
+        let spans = self.topic.with_tail(|tail| tail.spans_below(end, SPANS_MAX));
         for span in spans.iter().take_while(|span| span.end() > lowest) {
             if sweep.bytes >= bytes || began.elapsed() >= SWEEP_MAX {
                 return Ok(Sweep { rest: Some(span.end().min(end)), ..sweep });

@@ -99,14 +99,27 @@ fn published_ms(message: &MessageView<'_>) -> u64 {
     u64::try_from(message.timestamp / 1_000_000).unwrap_or(0)
 }
 
+/// Picks stored messages of a topic, for a channel to skip or to deliver again.
+#[derive(Debug, Clone, Copy)]
+pub struct History<'a> {
+    pub(crate) topic: &'a Topic,
+}
+
 impl Topic {
+    /// Picks stored messages of a topic, for a channel to skip or to deliver again.
+    pub const fn history(&self) -> History<'_> {
+        History { topic: self }
+    }
+}
+
+impl History<'_> {
     /// Have a channel drop the selected messages, except those that a consumer has. With `dry`, only count them.
     ///
     /// # Errors
     /// The disk cannot be read.
     pub async fn skip(&self, channel: &Arc<Channel>, wanted: &Selector, dry: bool) -> io::Result<Picked> {
         let (ranges, next_ms) = self.select(wanted).await?;
-        let deferred = channel.holding().ranges(Some(MessageState::Deferred), self.end());
+        let deferred = channel.holding().ranges(Some(MessageState::Deferred), self.topic.messages().end());
         let deferred = deferred.intersection(&ranges).count();
         Ok(Picked { messages: channel.skip(ranges, dry), deferred, next_ms, ..Picked::default() })
     }
@@ -121,15 +134,15 @@ impl Topic {
         let (scheduled, unreached) = self.scheduled_among(&ranges);
 
         let mut cancelled = RangeSet::default();
-        for channel in self.channels().iter().filter(|channel| channel.follows()) {
+        for channel in self.topic.channels().iter().filter(|channel| channel.follows()) {
             let held = channel.idle(&scheduled);
             cancelled.extend(held.iter());
             channel.skip(held, dry);
         }
-        let waiting = self.waiting().intersection(&scheduled);
-        let waiting = RangeSet::from_iter(waiting.within(0, self.unseen_from()));
+        let waiting = self.topic.unclaimed().numbers().intersection(&scheduled);
+        let waiting = RangeSet::from_iter(waiting.within(0, self.topic.messages().unseen_from()));
         if !dry {
-            self.stop_waiting(&mut self.core.lock(), &waiting);
+            self.topic.unclaimed().stop_waiting(&mut self.topic.core.lock(), &waiting);
         }
         cancelled.extend(waiting.iter());
         Ok((Picked { messages: cancelled.count(), next_ms, unreached, ..Picked::default() }, cancelled))
@@ -154,7 +167,7 @@ impl Topic {
         let unreached = if delays == Delays::All { self.scheduled_among(&ranges).1 } else { 0 };
 
         let (mut all, mut scheduled) = (RangeSet::default(), RangeSet::default());
-        for channel in channel.map_or_else(|| self.channels(), |one| vec![Arc::clone(one)]) {
+        for channel in channel.map_or_else(|| self.topic.channels(), |one| vec![Arc::clone(one)]) {
             let promoted = channel.promote(&ranges, delays, dry);
             all.extend(promoted.all.iter());
             scheduled.extend(promoted.scheduled.iter());
@@ -164,10 +177,14 @@ impl Topic {
 
     /// The messages in `ranges` that were published for a time to come, and how many of them no channel has received yet.
     fn scheduled_among(&self, ranges: &RangeSet) -> (RangeSet, u64) {
-        let ahead = self.shared().clock.wall() + 1;
-        let scheduled: RangeSet =
-            self.with_tail(|tail| ranges.ranges().flat_map(|range| tail.due_from(ahead, range)).collect());
-        let unreached = scheduled.within(self.unseen_from(), u64::MAX).map(|(first, end)| end - first).sum();
+        let ahead = self.topic.shared().clock.wall() + 1;
+        let scheduled: RangeSet = self
+            .topic
+            .with_tail(|tail| ranges.ranges().flat_map(|range| tail.due_from(ahead, range)).collect());
+        let unreached = scheduled
+            .within(self.topic.messages().unseen_from(), u64::MAX)
+            .map(|(first, end)| end - first)
+            .sum();
         (scheduled, unreached)
     }
 
@@ -196,7 +213,7 @@ impl Topic {
     pub async fn count(&self, wanted: &Selector) -> io::Result<Picked> {
         let (ranges, next_ms) = self.select(wanted).await?;
         let ranges = ranges.difference(&self.cut_by_quota());
-        let messages = self.with_tail(|tail| {
+        let messages = self.topic.with_tail(|tail| {
             let existing = ranges.ranges().flat_map(|range| tail.existing(range));
             existing.map(|range| range.end - range.start).sum()
         });
@@ -205,16 +222,22 @@ impl Topic {
 
     /// The history that a quota has given up. It stays on disk until its segment goes, but a replay of it could be many times the quota.
     fn cut_by_quota(&self) -> RangeSet {
-        match self.shared().quotas.floor(self.key()) {
+        match self.topic.shared().quotas.floor(self.topic.key()) {
             0 => RangeSet::default(),
-            floor => self.retention().backlog().missing(0, floor).collect(),
+            floor => self.topic.retention().backlog().missing(0, floor).collect(),
         }
     }
 
     /// The time before which a replay misses messages for that reason, in milliseconds since 1970.
     pub async fn cut_before_ms(&self) -> Option<u64> {
         let (_, next) = self.cut_by_quota().iter().last()?;
-        Some(self.published_ms(next).await.unwrap_or_else(|| self.shared().clock.wall()))
+        Some(
+            self.topic
+                .messages()
+                .published_ms(next)
+                .await
+                .unwrap_or_else(|| self.topic.shared().clock.wall()),
+        )
     }
 
     /// Look at the first `count` selected messages, or about `bytes` of them: those of the topic, or those that are in
@@ -230,7 +253,7 @@ impl Topic {
         (count, bytes): (usize, usize),
     ) -> io::Result<(Vec<Seen>, Option<u64>)> {
         let holding = channel.map(|(channel, state)| (channel.holding(), state));
-        let (mut ranges, end) = (self.between(wanted).await, self.end());
+        let (mut ranges, end) = (self.between(wanted).await, self.topic.messages().end());
         if let Some((holding, state)) = &holding {
             let all = std::mem::take(&mut ranges);
             let held = holding.ranges(*state, end);
@@ -267,7 +290,7 @@ impl Topic {
     #[bruit_env::compiled_once]
     pub async fn read_waiting(&self, channel: &Channel, most: (usize, usize)) -> io::Result<Vec<Seen>> {
         let (waiting, all) = (Some(MessageState::Waiting), Selector::default());
-        let mut missed = channel.holding().ranges(waiting, self.end());
+        let mut missed = channel.holding().ranges(waiting, self.topic.messages().end());
         let (seen, _) = self.look(Some((channel, waiting)), &all, most).await?;
         if let Some(last) = seen.last() {
             missed.remove(last.sequence, u64::MAX);
@@ -284,71 +307,53 @@ impl Topic {
     /// The time before which the topic may no longer have all that was published, in milliseconds since 1970. `None` if it has
     /// everything. When the missing messages were published is not known, only that they came before the next one that is there.
     pub async fn gone_before_ms(&self) -> Option<u64> {
-        let keep = self.shared().policies().history(self.name().as_str());
+        let keep = self.topic.shared().policies().history(self.topic.name().as_str());
         let kept_from = match keep {
             Some(keep) => self.history_from(keep).await,
             None => u64::MAX,
         };
         let (gaps, end, published) =
-            self.with_tail(|tail| (tail.gaps(0..tail.end()), tail.end(), tail.message_count));
+            self.topic.with_tail(|tail| (tail.gaps(0..tail.end()), tail.end(), tail.message_count));
         let is_whole = end - gaps.count() >= published;
         // A replica was never sent what was finished before it began.
-        if !self.is_journalled() || (is_whole && !self.key().is_replica()) {
+        if !self.topic.is_journalled() || (is_whole && !self.topic.key().is_replica()) {
             return None;
         }
         // No message has the number 0. Each start leaves a wide gap too, but among retained messages that is all it can be.
         let had_messages =
             |&(first, end): &(u64, u64)| end > 1 && (end - first < LEFT_OUT || first <= kept_from);
         let (_, next) = gaps.iter().filter(had_messages).last()?;
-        Some(self.published_ms(next).await.unwrap_or_else(|| self.shared().clock.wall()))
-    }
-
-    /// Give a new channel the history with which its policy has it begin: what was published before number `end`. A crash at
-    /// this moment may lose that.
-    pub(crate) fn begin_in_the_past(self: &Arc<Self>, channel: &Arc<Channel>, end: u64) {
-        let shared = self.shared();
-        let start = shared.policies().start(self.name().as_str(), channel.name().as_str());
-        let Some(ago) = start.filter(|_| channel.follows() && self.is_journalled()) else { return };
-        self.give_past_except(channel, shared.clock.wall().saturating_sub(ago), end, Self::cut_by_quota);
-    }
-
-    /// Have a new channel deliver what was published from `from_ms` on and before number `end`.
-    pub(crate) fn give_past(self: &Arc<Self>, channel: &Arc<Channel>, from_ms: u64, end: u64) {
-        self.give_past_except(channel, from_ms, end, |_| RangeSet::default());
-    }
-
-    fn give_past_except(
-        self: &Arc<Self>,
-        channel: &Arc<Channel>,
-        from_ms: u64,
-        end: u64,
-        left_out: fn(&Self) -> RangeSet,
-    ) {
-        let wanted = Selector { from_ms, ..Selector::default() };
-        let (topic, channel) = (Arc::clone(self), Arc::clone(channel));
-        self.shared().env.background.spawn(Box::pin(async move {
-            let mut past =
-                topic.between(&wanted).await.difference(&left_out(&topic).union(topic.cancelled()));
-            past.remove(end, u64::MAX);
-            channel.redeliver(&past, 0, false);
-        }));
+        Some(
+            self.topic
+                .messages()
+                .published_ms(next)
+                .await
+                .unwrap_or_else(|| self.topic.shared().clock.wall()),
+        )
     }
 
     /// The lowest number that is kept although everybody is done with it.
     #[bruit_env::compiled_once]
     pub(crate) async fn kept_from(&self, keep: Keep) -> u64 {
         let young = match keep.age {
-            Some(age) => self.sequence_at(self.shared().stamp_before(self.key(), age)).await,
+            Some(age) => {
+                self.topic
+                    .positions()
+                    .sequence_at(self.topic.shared().stamp_before(self.topic.key(), age))
+                    .await
+            }
             None => 0,
         };
-        let is_replica = self.key().is_replica();
-        young.max(keep.bytes.map_or(0, |bytes| self.with_tail(|tail| tail.last_bytes(bytes, is_replica))))
+        let is_replica = self.topic.key().is_replica();
+        young.max(
+            keep.bytes.map_or(0, |bytes| self.topic.with_tail(|tail| tail.last_bytes(bytes, is_replica))),
+        )
     }
 
     /// The same for history, which covers the window of `dedupe` unless a quota has cut it.
     pub(crate) async fn history_from(&self, keep: Keep) -> u64 {
-        let window = self.shared().policies().kept_for_dedupe(self.name().as_str());
-        self.kept_with(keep, window).await.max(self.shared().quotas.floor(self.key()))
+        let window = self.topic.shared().policies().kept_for_dedupe(self.topic.name().as_str());
+        self.kept_with(keep, window).await.max(self.topic.shared().quotas.floor(self.topic.key()))
     }
 
     /// The lowest number that is kept for `keep`, or for the `window` of `dedupe`.
@@ -363,25 +368,25 @@ impl Topic {
     /// The messages on disk that the policy `keep` retains, finished or not.
     #[bruit_env::compiled_once]
     pub async fn retained(&self) -> RangeSet {
-        let Some(keep) = self.shared().policies().history(self.name().as_str()) else {
+        let Some(keep) = self.topic.shared().policies().history(self.topic.name().as_str()) else {
             return RangeSet::default();
         };
         let from = self.history_from(keep).await;
-        self.with_tail(|tail| tail.existing(from..u64::MAX)).into_iter().collect()
+        self.topic.with_tail(|tail| tail.existing(from..u64::MAX)).into_iter().collect()
     }
 
     /// The retained messages that every channel has finished.
     #[bruit_env::compiled_once]
-    pub async fn history(&self) -> RangeSet {
+    pub async fn finished(&self) -> RangeSet {
         let retained = self.retained().await;
-        if retained.is_empty() { retained } else { retained.difference(&self.retention().backlog()) }
+        if retained.is_empty() { retained } else { retained.difference(&self.topic.retention().backlog()) }
     }
 
     /// The numbers that are selected, and where to go on if there may be more.
     pub(crate) async fn select(&self, wanted: &Selector) -> io::Result<(RangeSet, Option<u64>)> {
         let ranges = self.between(wanted).await;
         // A topic in memory has no index of times.
-        if !wanted.needs_content() && self.is_journalled() {
+        if !wanted.needs_content() && self.topic.is_journalled() {
             return Ok((ranges, None));
         }
         let mut found = RangeSet::default();
@@ -419,13 +424,13 @@ impl Topic {
 
     /// The numbers that are selected by time and number.
     pub(super) async fn between(&self, wanted: &Selector) -> RangeSet {
-        let mut ranges = RangeSet::from_iter([(0, self.end())]);
-        if self.is_journalled() {
+        let mut ranges = RangeSet::from_iter([(0, self.topic.messages().end())]);
+        if self.topic.is_journalled() {
             if let Some(to_ms) = wanted.to_ms {
-                ranges = self.stamped_before(to_ms).await;
+                ranges = self.topic.positions().stamped_before(to_ms).await;
             }
             if wanted.from_ms > 0 {
-                let earlier = self.stamped_before(wanted.from_ms).await;
+                let earlier = self.topic.positions().stamped_before(wanted.from_ms).await;
                 earlier.iter().for_each(|(first, end)| ranges.remove(first, end));
             }
         }
@@ -456,7 +461,7 @@ impl Topic {
             // Retries and dead letters are a range each, and thousands of them lie in one run.
             let near = ranges.overlapping(at, at.saturating_add(at_once as u64)).last();
             let count = near.map_or(1, |(_, end, ())| (end - at) as usize);
-            let browsed = self.browse(at, count, STRETCH.1).await?;
+            let browsed = self.topic.messages().browse(at, count, STRETCH.1).await?;
             for (sequence, frame) in
                 browsed.messages.iter().filter(|(sequence, _)| ranges.contains(*sequence))
             {
@@ -480,5 +485,40 @@ impl Topic {
             next = browsed.next;
         }
         Ok(None)
+    }
+}
+
+impl Topic {
+    /// Give a new channel the history with which its policy has it begin: what was published before number `end`. A crash at
+    /// this moment may lose that.
+    pub(crate) fn begin_in_the_past(self: &Arc<Self>, channel: &Arc<Channel>, end: u64) {
+        let shared = self.shared();
+        let start = shared.policies().start(self.name().as_str(), channel.name().as_str());
+        let Some(ago) = start.filter(|_| channel.follows() && self.is_journalled()) else { return };
+        self.give_past_except(channel, shared.clock.wall().saturating_sub(ago), end, |topic| {
+            topic.history().cut_by_quota()
+        });
+    }
+
+    /// Have a new channel deliver what was published from `from_ms` on and before number `end`.
+    pub(crate) fn give_past(self: &Arc<Self>, channel: &Arc<Channel>, from_ms: u64, end: u64) {
+        self.give_past_except(channel, from_ms, end, |_| RangeSet::default());
+    }
+
+    fn give_past_except(
+        self: &Arc<Self>,
+        channel: &Arc<Channel>,
+        from_ms: u64,
+        end: u64,
+        left_out: fn(&Self) -> RangeSet,
+    ) {
+        let wanted = Selector { from_ms, ..Selector::default() };
+        let (topic, channel) = (Arc::clone(self), Arc::clone(channel));
+        self.shared().env.background.spawn(Box::pin(async move {
+            let mut past =
+                topic.history().between(&wanted).await.difference(&left_out(&topic).union(topic.cancelled()));
+            past.remove(end, u64::MAX);
+            channel.redeliver(&past, 0, false);
+        }));
     }
 }

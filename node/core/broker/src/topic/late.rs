@@ -15,7 +15,7 @@ impl Topic {
         let next = self.stage.lock().next();
         // Staged messages have to be on disk, where their times are looked up.
         drop(self.shared.commits.wait(self.shared.commits.barrier()).await);
-        let end = self.sequence_at(time_ms).await;
+        let end = self.positions().sequence_at(time_ms).await;
 
         let has_grown = self.stage.lock().next() != next;
         // Numbers without a message may stand for later ones that a replica has.

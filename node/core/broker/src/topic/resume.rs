@@ -45,31 +45,44 @@ struct Owed {
     gone: u64,
 }
 
+/// Begins a topic's `#ephemeral` channels where their consumers have got to.
+#[derive(Debug, Clone, Copy)]
+pub struct Broadcasts<'a> {
+    pub(crate) topic: &'a Arc<Topic>,
+}
+
 impl Topic {
+    /// Begins a topic's `#ephemeral` channels where their consumers have got to.
+    pub const fn broadcasts(self: &Arc<Self>) -> Broadcasts<'_> {
+        Broadcasts { topic: self }
+    }
+}
+
+impl Broadcasts<'_> {
     /// Find or create an ephemeral channel, and have it get the messages from `first` on that are not `consumed`. The mesh has
     /// had the channel `since` some message, so the later ones wait for no lasting channel.
     ///
     /// # Errors
     /// The topic is being deleted, or has reached its limit of channels.
     pub fn resume_channel(
-        self: &Arc<Self>,
+        &self,
         name: &ChannelName,
         first: u64,
         consumed: &Consumed,
         since: u64,
     ) -> Result<Arc<Channel>, Refused> {
         debug_assert!(name.is_ephemeral(), "the journal says where others begin");
-        if let Some(grace) = &mut self.core.lock().grace {
+        if let Some(grace) = &mut self.topic.core.lock().grace {
             grace.awaited.remove(name);
         }
-        self.note_listener_since(since);
-        if let Some(channel) = self.channel(name.as_str()) {
+        self.topic.unclaimed().note_listener_since(since);
+        if let Some(channel) = self.topic.channel(name.as_str()) {
             self.extend_resumed(&channel, first, consumed);
             return Ok(channel);
         }
 
-        let owed = self.owed(first, self.end(), consumed);
-        let channel = self.channel_or_create_at(name, owed.start, &owed.unwanted, since)?;
+        let owed = self.owed(first, self.topic.messages().end(), consumed);
+        let channel = self.topic.channel_or_create_at(name, owed.start, &owed.unwanted, since)?;
         // Another thread may have created it first.
         self.give_owed(&channel, &owed);
         Ok(channel)
@@ -82,32 +95,33 @@ impl Topic {
 
     fn owed(&self, first: u64, end: u64, consumed: &Consumed) -> Owed {
         // Numbers beyond the topic's end are those of a life that the disk has lost.
-        let (first, mut unwanted) = match first > self.end() && !self.key.is_replica() {
-            true => (self.first_after(first), RangeSet::default()),
+        let (first, mut unwanted) = match first > self.topic.messages().end() && !self.topic.key.is_replica()
+        {
+            true => (self.topic.positions().first_after(first), RangeSet::default()),
             false => (first, consumed.0.clone()),
         };
-        unwanted.extend(self.cancelled().iter());
+        unwanted.extend(self.topic.cancelled().iter());
 
         let present = self.present(first, end);
         let wanted = present.difference(&unwanted);
-        let surplus = wanted.count().saturating_sub(self.shared.limits.mem_queue_size as u64);
+        let surplus = wanted.count().saturating_sub(self.topic.shared.limits.mem_queue_size as u64);
         let start = nth(&wanted, surplus).unwrap_or(end);
 
         // What a copy lacks, its owner may yet bring.
-        let can_tell = consumed.first_wanted().is_some() && !self.key.is_replica();
+        let can_tell = consumed.first_wanted().is_some() && !self.topic.key.is_replica();
         let gone = if can_tell { self.count_gone(first, end, &present.union(unwanted.clone())) } else { 0 };
         Owed { start, unwanted, surplus, gone }
     }
 
     fn give_owed(&self, channel: &Arc<Channel>, owed: &Owed) {
-        self.extend_channel(channel, owed.start..channel.began(), &owed.unwanted);
+        self.topic.extend_channel(channel, owed.start..channel.began(), &owed.unwanted);
         channel.note_missed(owed.surplus, "it is behind by more than --mem-queue-size");
         channel.note_missed(owed.gone, "this node no longer has them");
     }
 
     /// Whether it has any message that a channel could still get.
     pub fn has_messages_from(&self, first: u64) -> bool {
-        self.with_tail(|tail| match self.is_journalled() {
+        self.topic.with_tail(|tail| match self.topic.is_journalled() {
             true => tail.run_from(first).is_some(),
             false => tail.in_memory().any(|(span, _)| span.end() > first),
         })
@@ -117,49 +131,51 @@ impl Topic {
         if first >= end {
             return RangeSet::default();
         }
-        if self.is_journalled() {
-            return self.with_tail(|tail| tail.existing(first..end)).into_iter().collect();
+        if self.topic.is_journalled() {
+            return self.topic.with_tail(|tail| tail.existing(first..end)).into_iter().collect();
         }
         let all: RangeSet =
-            self.with_tail(|tail| tail.in_memory().map(|(span, _)| (span.first, span.end())).collect());
+            self.topic.with_tail(|tail| tail.in_memory().map(|(span, _)| (span.first, span.end())).collect());
         all.within(first, end).collect()
     }
 
     /// How many numbers from `first` to `end` stood for messages, apart from those that are `accounted_for`.
     fn count_gone(&self, first: u64, end: u64, accounted_for: &RangeSet) -> u64 {
         // Each start leaves numbers out, so only a part of a hole that spans one can be counted.
-        let started = self.core.lock().first;
-        let (end, published) = self.with_tail(|tail| (end.min(tail.mark()), tail.message_count));
+        let started = self.topic.core.lock().first;
+        let (end, published) = self.topic.with_tail(|tail| (end.min(tail.mark()), tail.message_count));
         let holes = |first: u64, end: u64| -> u64 {
             let sizes = accounted_for.missing(first.min(end), end).map(|(first, end)| end - first);
             sizes.filter(|size| *size < LEFT_OUT / 2).sum()
         };
-        let of_earlier_starts = if self.is_journalled() { holes(first, end.min(started)) } else { 0 };
+        let of_earlier_starts = if self.topic.is_journalled() { holes(first, end.min(started)) } else { 0 };
         (of_earlier_starts + holes(first.max(started), end)).min(published)
     }
 
     /// Say that a link to an ephemeral channel has ended, and that its consumer may be back.
     pub fn await_link(&self, channel: &ChannelName) {
-        if self.is_journalled() {
+        if self.topic.is_journalled() {
             return;
         }
-        let mut core = self.core.lock();
+        let mut core = self.topic.core.lock();
         let mut awaited = core.grace.take().map(|grace| grace.awaited).unwrap_or_default();
-        if awaited.len() < self.shared.limits.max_channels {
+        if awaited.len() < self.topic.shared.limits.max_channels {
             awaited.insert(channel.clone());
         }
-        core.grace = Some(Grace { until: self.shared.clock.now() + GRACE_MS, awaited });
+        core.grace = Some(Grace { until: self.topic.shared.clock.now() + GRACE_MS, awaited });
     }
 
     pub(crate) fn awaits_link(&self) -> bool {
-        self.core.lock().grace.as_ref().is_some_and(|grace| !grace.awaited.is_empty())
+        self.topic.core.lock().grace.as_ref().is_some_and(|grace| !grace.awaited.is_empty())
     }
 
     /// End a grace whose time is up. Return whether a link was awaited in vain.
     pub(crate) fn end_grace(&self) -> bool {
-        let now = self.shared.clock.now();
-        let Some(grace) = self.core.lock().grace.take_if(|grace| grace.until <= now) else { return false };
-        self.drop_oldest(0);
+        let now = self.topic.shared.clock.now();
+        let Some(grace) = self.topic.core.lock().grace.take_if(|grace| grace.until <= now) else {
+            return false;
+        };
+        self.topic.drop_oldest(0);
         !grace.awaited.is_empty()
     }
 }

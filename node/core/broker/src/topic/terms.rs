@@ -112,7 +112,7 @@ impl Topic {
                 latest_term = term.max(latest_term);
                 seen += 1;
             }
-            if first_unread >= self.end() {
+            if first_unread >= self.messages().end() {
                 return Ok(Clearance::except(u64::MAX, listed));
             }
 
@@ -123,7 +123,7 @@ impl Topic {
                 return Ok(Clearance::except(latest_term, listed));
             }
 
-            let browsed = self.browse(first_unread, count, READ).await?;
+            let browsed = self.messages().browse(first_unread, count, READ).await?;
             if browsed.next == first_unread {
                 return Ok(Clearance::except(u64::MAX, listed));
             }

@@ -10,9 +10,9 @@
 //! came_before       #    #    #    #                     a place: 5
 //! ```
 //!
-//! [`Topic::stamped_before`] takes each stamp at its word. It is for users, who select messages by the times that they see.
+//! [`Positions::stamped_before`](crate::Positions::stamped_before) takes each stamp at its word. It is for users, who select messages by the times that they see.
 //!
-//! [`Topic::came_before`] trusts the order of the log above the stamps. It is for whatever cuts the log in two, such as expiry.
+//! [`Positions::came_before`](crate::Positions::came_before) trusts the order of the log above the stamps. It is for whatever cuts the log in two, such as expiry.
 //! 3 came before 4, so it is old, and must not stay until 900. 6 came after 5, so it is young, and must not be dropped.
 //!
 //! Neither reads the whole topic. Both look at the first stamp of some runs, and bisect between two that lie on different sides
@@ -24,7 +24,7 @@ use bruit_wire::nsq;
 
 use super::{Topic, browse::split};
 
-/// At how many places of a topic [`Topic::stamped_before`] looks first.
+/// At how many places of a topic [`Positions::stamped_before`](crate::Positions::stamped_before) looks first.
 const PLACES: usize = 128;
 /// The stamp of what cannot be read. It lies in the future, so it makes no message old.
 const UNREADABLE: u64 = u64::MAX;
@@ -37,12 +37,25 @@ struct Look {
     is_before: bool,
 }
 
+/// Finds places in a topic's log, by time or by what channels have.
+#[derive(Debug, Clone, Copy)]
+pub struct Positions<'a> {
+    pub(crate) topic: &'a Topic,
+}
+
 impl Topic {
+    /// Finds places in a topic's log, by time or by what channels have.
+    pub const fn positions(&self) -> Positions<'_> {
+        Positions { topic: self }
+    }
+}
+
+impl Positions<'_> {
     /// The messages on disk whose stamps are before `time_ms`.
     pub(crate) async fn stamped_before(&self, time_ms: u64) -> RangeSet {
         let mut found = RangeSet::default();
         let mut previous = None;
-        for run in self.with_tail(|tail| tail.even_samples(PLACES)) {
+        for run in self.topic.with_tail(|tail| tail.even_samples(PLACES)) {
             let look = Look { run, is_before: self.stamp(&run).await < time_ms };
             if let Some(earlier) = previous {
                 self.add_between(earlier, look, time_ms, &mut found).await;
@@ -84,9 +97,9 @@ impl Topic {
     /// A stamp in the future is wrong: such a message came before the next one with another stamp.
     #[bruit_env::compiled_once]
     pub(crate) async fn came_before(&self, first: u64, time_ms: u64) -> u64 {
-        let now = self.shared().clock.wall();
+        let now = self.topic.shared().clock.wall();
         // Mostly the answer is close to `first`, so the looks are densest there.
-        let places = self.with_tail(|tail| tail.samples_from(first));
+        let places = self.topic.with_tail(|tail| tail.samples_from(first));
         let Some((mut low, mut high)) = places.first().copied().zip(places.last().copied()) else {
             return first;
         };
@@ -118,10 +131,10 @@ impl Topic {
 
     /// Where the old messages from `first` on end, which is in `run`. What cannot be read does not count as old.
     async fn end_of_old_in(&self, run: &Run, first: u64, time_ms: u64, now: u64) -> u64 {
-        let shared = self.shared();
+        let shared = self.topic.shared();
         let mut known = shared.stamp_cache.lock().take(run);
         if let Some(rest) = known.rest_of(run)
-            && let Ok(records) = self.read_run(&rest).await
+            && let Ok(records) = self.topic.messages().read_run(&rest).await
         {
             known.complete(run, records.iter().flat_map(|(span, frames)| stamps(span.first, frames)));
         }
@@ -142,7 +155,7 @@ impl Topic {
         let (mut from, mut to) = (low.span.end(), high.span.first);
         while from < to {
             let middle = from + (to - from) / 2;
-            let run = self.with_tail(|tail| tail.run_from(middle));
+            let run = self.topic.with_tail(|tail| tail.run_from(middle));
             let Some(run) = run.filter(|run| run.span.first < high.span.first) else {
                 // Numbers have gaps, and the upper half is one.
                 to = middle;
@@ -163,7 +176,7 @@ impl Topic {
     /// Add the messages of `run` whose stamps are before `time_ms`.
     async fn add_before(&self, run: &Run, time_ms: u64, found: &mut RangeSet) {
         // What cannot be read is left alone.
-        for (span, frames) in self.read_run(run).await.unwrap_or_default() {
+        for (span, frames) in self.topic.messages().read_run(run).await.unwrap_or_default() {
             let before = stamps(span.first, &frames).filter(|(_, stamp)| *stamp < time_ms);
             before.for_each(|(sequence, _)| found.insert(sequence, sequence + 1));
         }
@@ -172,19 +185,19 @@ impl Topic {
     /// When the first message of `run` was published, in ms since 1970.
     #[bruit_env::compiled_once]
     async fn stamp(&self, run: &Run) -> u64 {
-        let Ok((number, published)) = self.store().published(run).await else { return UNREADABLE };
+        let Ok((number, published)) = self.topic.store().published(run).await else { return UNREADABLE };
         if number == run.span.first {
             return u64::try_from(published / 1_000_000).unwrap_or(UNREADABLE);
         }
 
         // The record begins with messages that do not belong to the run.
-        let records = self.read_run(run).await.unwrap_or_default();
+        let records = self.topic.messages().read_run(run).await.unwrap_or_default();
         let mut stamps = records.iter().flat_map(|(span, frames)| stamps(span.first, frames));
         stamps.next().map_or(UNREADABLE, |(_, stamp)| stamp)
     }
 }
 
-/// What [`Topic::came_before`] answers, for a topic in memory.
+/// What [`Positions::came_before`](crate::Positions::came_before) answers, for a topic in memory.
 pub(crate) fn came_before_in_memory(tail: &Tail, first: u64, time_ms: u64, now: u64) -> u64 {
     let stamps = tail.in_memory().flat_map(|(span, frames)| stamps(span.first, frames));
     end_of_old(first, stamps, time_ms, now)

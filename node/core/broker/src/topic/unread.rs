@@ -9,7 +9,7 @@ use bruit_journal::{LEFT_OUT, ranges::RangeSet};
 use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
 
-use super::Topic;
+use crate::topic::browse::Messages;
 
 /// What a topic has of the numbers that a reader has not read, up to some number.
 #[derive(Debug, Default)]
@@ -25,21 +25,21 @@ pub struct Stretch {
     pub gone_at: Option<u64>,
 }
 
-impl Topic {
+impl Messages<'_> {
     /// Where a reader begins that wants what was published from a time on, in ms since 1970.
     pub async fn first_from(&self, time_ms: u64) -> u64 {
-        if time_ms == 0 { 0 } else { self.came_before(0, time_ms).await }
+        if time_ms == 0 { 0 } else { self.topic.positions().came_before(0, time_ms).await }
     }
 
     /// How many messages it has on disk, finished or not.
     pub fn stored_count(&self) -> u64 {
-        self.with_tail(|tail| tail.end() - tail.gaps(0..tail.end()).count())
+        self.topic.with_tail(|tail| tail.end() - tail.gaps(0..tail.end()).count())
     }
 
     /// The number behind the last message that it is known to have had.
     pub fn messages_end(&self) -> Option<u64> {
-        let is_own = self.is_journalled() && !self.key().is_replica();
-        self.with_tail(|tail| {
+        let is_own = self.topic.is_journalled() && !self.topic.key().is_replica();
+        self.topic.with_tail(|tail| {
             let stored = tail.runs().last().map(|run| run.span.end());
             // Later ones may be gone. Only the owner can tell their numbers from those that its starts have left out.
             let left_out = tail.lost.iter().last().filter(|(_, end)| *end >= tail.end());
@@ -67,7 +67,7 @@ impl Topic {
         let next = unread.last().map_or(0, |(first, _)| *first);
         let mut wanted = RangeSet::from_iter(unread.iter().copied());
         // One look for all of these, and before any read: a message that comes back later is then among the open ones.
-        let (end, absent, awaited, oldest) = self.with_tail(|tail| {
+        let (end, absent, awaited, oldest) = self.topic.with_tail(|tail| {
             wanted.remove(tail.end(), u64::MAX);
             let absent: RangeSet =
                 wanted.ranges().flat_map(|range| Vec::from_iter(tail.gaps(range).iter())).collect();
@@ -81,7 +81,7 @@ impl Topic {
         // What is left of them was damaged, or has just been reclaimed. The next look will tell.
         stretch.messages.iter().for_each(|(sequence, _)| open.remove(*sequence, sequence + 1));
 
-        let is_replica = self.key().is_replica();
+        let is_replica = self.topic.key().is_replica();
         let empty = if is_replica { absent.clone() } else { absent.difference(&awaited) };
         open.extend(if is_replica { absent } else { absent.intersection(&awaited) }.iter());
         stretch.open = open.within(0, stretch.end).collect();

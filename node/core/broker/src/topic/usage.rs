@@ -40,7 +40,7 @@ impl Topic {
         // Read the mark first: it only grows, and messages above it are needed anyway.
         let (redeliveries, mark) = self.with_tail(|tail| (tail.redeliveries, tail.mark()));
         // A first channel has the waiting messages before they cease to wait.
-        let waiting = (u64::MAX, self.waiting());
+        let waiting = (u64::MAX, self.unclaimed().numbers());
         let channels = self.channels().into_iter().filter(|it| counts(it)).map(|it| it.cursor_and_held());
         Retention { redeliveries, mark, channels: channels.chain([waiting]).collect(), kept: None }
     }
@@ -58,8 +58,12 @@ impl Topic {
         };
         let all = self.retention();
         let mark = all.mark;
-        let waiting =
-            Retention { redeliveries: 0, mark, channels: vec![(u64::MAX, self.waiting())], kept: None };
+        let waiting = Retention {
+            redeliveries: 0,
+            mark,
+            channels: vec![(u64::MAX, self.unclaimed().numbers())],
+            kept: None,
+        };
         let (total, first) = self.with_tail(|tail| {
             (
                 tail.runs().map(|run| u64::from(run.own)).sum::<u64>(),
@@ -75,15 +79,19 @@ impl Topic {
                 kept: None,
             };
             let why = Why::Channel(channel.name().as_str().to_owned());
-            usage.push(Usage { why, bytes: bytes(&one), since_ms: self.oldest_ms(&channel).await });
+            usage.push(Usage {
+                why,
+                bytes: bytes(&one),
+                since_ms: self.messages().oldest_ms(&channel).await,
+            });
         }
         usage.push(Usage {
             why: Why::Waiting,
             bytes: bytes(&waiting),
-            since_ms: self.published_ms(self.waiting_from()).await,
+            since_ms: self.messages().published_ms(self.unclaimed().waiting_from()).await,
         });
         let since_ms = match first {
-            Some(first) => self.published_ms(first).await,
+            Some(first) => self.messages().published_ms(first).await,
             None => None,
         };
         usage.push(Usage { why: Why::History, bytes: total.saturating_sub(bytes(&all)), since_ms });

@@ -66,21 +66,34 @@ impl Core {
     }
 }
 
+/// The messages that wait for a topic's first lasting channel.
+#[derive(Debug, Clone, Copy)]
+pub struct Unclaimed<'a> {
+    pub(crate) topic: &'a Topic,
+}
+
 impl Topic {
+    /// The messages that wait for a topic's first lasting channel.
+    pub const fn unclaimed(&self) -> Unclaimed<'_> {
+        Unclaimed { topic: self }
+    }
+}
+
+impl Unclaimed<'_> {
     /// The messages that wait for a first lasting channel, although the mark may have passed them.
-    pub fn waiting(&self) -> RangeSet {
-        self.core.lock().waiting.numbers.clone()
+    pub fn numbers(&self) -> RangeSet {
+        self.topic.core.lock().waiting.numbers.clone()
     }
 
     /// The lowest number that no lasting channel has got yet.
     pub fn waiting_from(&self) -> u64 {
-        let first = self.core.lock().waiting.first();
-        self.unseen_from().min(first.unwrap_or(u64::MAX))
+        let first = self.topic.core.lock().waiting.first();
+        self.topic.messages().unseen_from().min(first.unwrap_or(u64::MAX))
     }
 
     /// Whether a first lasting channel would get any messages.
-    pub fn has_unclaimed(&self) -> bool {
-        !self.core.lock().has_lasting_channel() && self.stats().depth > 0
+    pub fn has_any(&self) -> bool {
+        !self.topic.core.lock().has_lasting_channel() && self.topic.stats().depth > 0
     }
 
     /// Give a new channel the messages that were `waiting` when it was asked for, unless it has got them. Several channels that are
@@ -89,7 +102,7 @@ impl Topic {
         if waiting.is_empty() || !channel.follows() || channel.name().is_ephemeral() {
             return;
         }
-        let mut core = self.core.lock();
+        let mut core = self.topic.core.lock();
         if core.waiting.taken_by.contains(&channel.number()) {
             return;
         }
@@ -101,20 +114,22 @@ impl Topic {
     /// Delete a channel whose deletion has come late. What it has not finished may have been published since, and is left for the
     /// next first channel, except what is known to be `removed`.
     pub fn delete_channel_late(&self, channel: &Channel, removed: &RangeSet) {
-        let unwanted = self.cancelled().union(removed.clone());
-        let mut core = self.core.lock();
+        let unwanted = self.topic.cancelled().union(removed.clone());
+        let mut core = self.topic.core.lock();
         if channel.follows() && core.channels.values().any(|it| it.number() == channel.number()) {
             let unfinished = channel.holding().ranges(None, u64::MAX);
-            let later = unfinished.intersection(&self.stored(self.unseen_from())).difference(&unwanted);
+            let later = unfinished
+                .intersection(&self.topic.positions().stored(self.topic.messages().unseen_from()))
+                .difference(&unwanted);
             self.keep_waiting(&mut core, &later);
         }
-        self.remove_channel(&mut core, channel.name().as_str(), channel.number());
+        self.topic.remove_channel(&mut core, channel.name().as_str(), channel.number());
     }
 
     /// If messages wait although a lasting channel has come, give them to those that began first.
     pub(crate) async fn hand_over_waiting(&self) {
         let (waiting, first) = {
-            let core = self.core.lock();
+            let core = self.topic.core.lock();
             if core.waiting.numbers.is_empty() {
                 return;
             }
@@ -124,28 +139,32 @@ impl Topic {
         };
         first.iter().for_each(|channel| self.extend_by(channel, &waiting));
         // Within one commit, the holder's record would be written before those of the channels.
-        if self.shared.commits.wait(self.shared.commits.barrier()).await.is_ok() {
-            self.stop_waiting(&mut self.core.lock(), &waiting);
+        if self.topic.shared.commits.wait(self.topic.shared.commits.barrier()).await.is_ok() {
+            self.stop_waiting(&mut self.topic.core.lock(), &waiting);
         }
     }
 
     /// Give a channel those of `numbers` that lie before its beginning.
     fn extend_by(&self, channel: &Arc<Channel>, numbers: &RangeSet) {
         let Some(((first, _), (_, end))) = numbers.iter().next().zip(numbers.iter().last()) else { return };
-        self.extend_channel(channel, first..end.min(channel.began()), &numbers.missing(first, end).collect());
+        self.topic.extend_channel(
+            channel,
+            first..end.min(channel.began()),
+            &numbers.missing(first, end).collect(),
+        );
     }
 
     /// Note that a listener is about to be created, and that the mesh has had it since the message `since`.
     pub(super) fn keep_from_listener(&self, core: &mut Core, since: u64) {
         if !core.channels.values().any(|channel| channel.follows()) {
-            let backlog = self.with_tail(|tail| tail.existing(tail.mark()..since.max(tail.mark())));
+            let backlog = self.topic.with_tail(|tail| tail.existing(tail.mark()..since.max(tail.mark())));
             self.keep_waiting(core, &backlog.into_iter().collect());
         }
     }
 
     /// Note that a listener is older than the one that came here first. Across a restart, a clock is not trusted with that.
     pub(super) fn note_listener_since(&self, since: u64) {
-        let mut core = self.core.lock();
+        let mut core = self.topic.core.lock();
         let heard = RangeSet::from_iter([(since.max(core.first), u64::MAX)]);
         self.stop_waiting(&mut core, &heard);
     }
@@ -160,8 +179,8 @@ impl Topic {
     pub(super) fn keep_waiting(&self, core: &mut Core, numbers: &RangeSet) {
         let added = numbers.difference(&core.waiting.numbers);
         // The node's own events never wait.
-        let is_of_node = self.is_reserved() || self.is_claimed.load(Ordering::Relaxed);
-        if added.is_empty() || core.deleted || !self.is_journalled() || is_of_node {
+        let is_of_node = self.topic.is_reserved() || self.topic.is_claimed.load(Ordering::Relaxed);
+        if added.is_empty() || core.deleted || !self.topic.is_journalled() || is_of_node {
             return;
         }
         let mut op = Op::ChannelPaused { paused: false };
@@ -171,8 +190,8 @@ impl Topic {
         }
         core.waiting.numbers.extend(added.iter());
         // Reclaim must not act on what it has found out before.
-        self.tail.lock().redeliveries += 1;
-        self.shared.commits.change(Change { held: added, ..self.next_change(core, HOLDER, op) });
+        self.topic.tail.lock().redeliveries += 1;
+        self.topic.shared.commits.change(Change { held: added, ..self.topic.next_change(core, HOLDER, op) });
     }
 
     pub(super) fn stop_waiting_below(&self, core: &mut Core, end: u64) -> u64 {
@@ -186,13 +205,13 @@ impl Topic {
             return 0;
         }
         core.waiting.numbers = core.waiting.numbers.difference(&finished);
-        let mark = self.unseen_from();
+        let mark = self.topic.messages().unseen_from();
         let op = match core.waiting.numbers.is_empty() {
             true => Op::ChannelDeleted { mark },
             false => Op::ChannelPaused { paused: false },
         };
         let count = finished.count_within(0, mark);
-        self.shared.commits.change(Change { finished, ..self.next_change(core, HOLDER, op) });
+        self.topic.shared.commits.change(Change { finished, ..self.topic.next_change(core, HOLDER, op) });
         count
     }
 }

@@ -61,7 +61,7 @@ async fn undo(core: &Core, together: &[PolicyChange], configured: &[Policy]) {
         }
     }
 
-    for log in core.broker.topics().chain(core.broker.failover_topics()) {
+    for log in core.broker.topics().chain(core.broker.failovers().topics()) {
         for (&policy, &since) in &earliest {
             for channel in log.relaxed_channels(policy, &before) {
                 let dropped = log.take_drops(&channel, policy, &before, since).await;
@@ -78,7 +78,7 @@ async fn undo(core: &Core, together: &[PolicyChange], configured: &[Policy]) {
 /// Undo drops in the copies that this node serves, without waiting for an age. Their owners may be back by then, and take
 /// those messages for finished.
 pub(crate) fn undo_in_copies(core: &Core, before: &Policies) {
-    for copy in core.broker.failover_topics() {
+    for copy in core.broker.failovers().topics() {
         for policy in [DropPolicy::Expire, DropPolicy::MaxDepth, DropPolicy::MaxAttempts, DropPolicy::Only] {
             copy.undo_noted_drops(policy, before, 0);
         }

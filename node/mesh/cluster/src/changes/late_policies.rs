@@ -84,7 +84,7 @@ impl Changes {
         add(routes, is_route);
         add(drops, |key| DropPolicy::named(plain_key(key)).is_some());
         if !drops.all().is_empty() {
-            self.core.broker.doubt_drops(true);
+            self.core.broker.late_news().doubt_drops(true);
         }
     }
 
@@ -112,7 +112,7 @@ impl Changes {
 
         let stamp = first_missed.or_else(|| next.mesh.policy_changed_ms(pattern, key));
         let stamp = stamp.unwrap_or(next.now.wall_ms.as_mesh_assuming_no_skew());
-        let made = self.core.broker.moment_before(next.greatest_age_ms(stamp));
+        let made = self.core.broker.late_news().moment_before(next.greatest_age_ms(stamp));
         // Copies that a removed route has made cannot be taken back, so its removal leaves nothing to make up for.
         let is_owed = after.is_some() || !is_route(key);
         Some(PolicyChange {

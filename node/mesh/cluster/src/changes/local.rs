@@ -82,7 +82,9 @@ impl Local {
             // Before they are reported: the mesh would then know each of them.
             channels.iter().for_each(|channel| self.backdate_if_new(changes, &name, channel));
             match core.broker.topic(name.as_str()).zip(self.told.get_mut(&name)) {
-                Some((topic, told)) if (topic.number(), topic.renewals()) == (told.number, told.renewals) => {
+                Some((topic, told))
+                    if (topic.number(), topic.boundaries().renewals()) == (told.number, told.renewals) =>
+                {
                     channels.iter().for_each(|channel| told.compare_channel(core, &topic, channel));
                 }
                 _ => {
@@ -213,8 +215,8 @@ fn held(broker: &Broker, topic: &TopicName) -> Option<Held> {
         topic.channels().iter().map(|channel| (channel.name().clone(), channel.number())).collect();
     Some(Held {
         number: topic.number(),
-        renewals: topic.renewals(),
-        is_restored: topic.is_restored() && topic.renewals() == 0,
+        renewals: topic.boundaries().renewals(),
+        is_restored: topic.is_restored() && topic.boundaries().renewals() == 0,
         restored_channels: topic.restored_channels(),
         channels,
     })

@@ -14,22 +14,22 @@ const RESTART_MAX: u64 = 60_000;
 /// For how much longer than its messages an end is remembered, ms.
 const REMEMBERED: u64 = 30 * 86_400_000;
 
-/// See [`MeshHandle::note_log_ends`](crate::MeshHandle::note_log_ends).
+/// See [`Notes::note_log_ends`](crate::Notes::note_log_ends)](crate::Notes::note_log_ends).
 pub(crate) async fn note(changes: &Arc<Changes>, topics: Vec<Arc<Topic>>) {
     let core = &changes.core;
     let policies = core.broker.policies();
     let mut ends = Vec::new();
     for topic in topics.iter().filter(|topic| !topic.is_reserved()) {
         let Some(keep) = policies.keep(topic.name().as_str()) else { continue };
-        let Some(end) = topic.messages_end() else { continue };
+        let Some(end) = topic.messages().messages_end() else { continue };
         let owner = topic.key().owner().map_or(core.id(), NodeId::new);
         if core.state.lock().mesh.log_end(topic.name(), owner).is_some_and(|known| known.end >= end) {
             continue;
         }
 
         let now_ms = core.now().wall_ms;
-        let count = topic.stats().message_count.max(topic.stored_count());
-        let last_ms = topic.exact_published_ms(end - 1).await.map_or(now_ms, WallMs);
+        let count = topic.stats().message_count.max(topic.messages().stored_count());
+        let last_ms = topic.messages().exact_published_ms(end - 1).await.map_or(now_ms, WallMs);
         let until_ms = now_ms.as_mesh_assuming_no_skew().plus(keep.age.unwrap_or(0)).plus(REMEMBERED);
         ends.push((topic.name().clone(), owner, LogEnd { end, count, last_ms, until_ms }));
     }
@@ -40,7 +40,7 @@ pub(crate) async fn note(changes: &Arc<Changes>, topics: Vec<Arc<Topic>>) {
     }
 }
 
-/// See [`MeshHandle::note_ends_of_absent_owners`](crate::MeshHandle::note_ends_of_absent_owners).
+/// See [`Notes::note_ends_of_absent_owners`](crate::Notes::note_ends_of_absent_owners)](crate::Notes::note_ends_of_absent_owners).
 pub(crate) async fn note_for_absent_owners(changes: &Arc<Changes>) {
     let core = &changes.core;
     loop {
@@ -51,7 +51,7 @@ pub(crate) async fn note_for_absent_owners(changes: &Arc<Changes>) {
             let owner = topic.key().owner().and_then(|owner| view.member(NodeId::new(owner)));
             owner.is_none_or(|owner| owner.since_ms < restarting_since) && core.answers_for(topic)
         };
-        let topics = core.broker.failover_topics().filter(is_long_away).collect();
+        let topics = core.broker.failovers().topics().filter(is_long_away).collect();
         note(changes, topics).await;
     }
 }

@@ -60,7 +60,7 @@ pub enum Unset {
     Remembered,
     /// Nothing after a week, so that queues that come and go use up no room.
     Forgotten,
-    /// That the value which this node has seen is gone. A node that is away may [renew](crate::MeshHandle::renew_policies) it.
+    /// That the value which this node has seen is gone. A node that is away may [renew](crate::MeshPolicies::renew_policies) it.
     Retracted,
 }
 
@@ -210,7 +210,7 @@ pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Ite
     configured.iter().filter(|policy| view.policy(&policy.pattern, &policy.key).is_none())
 }
 
-/// See [`MeshHandle::hear_policies`](crate::MeshHandle::hear_policies).
+/// See [`MeshPolicies::hear_policies`](crate::MeshPolicies::hear_policies)](crate::MeshPolicies::hear_policies).
 pub(crate) async fn hear(changes: &Arc<Changes>, exit: &Exiting) {
     let core = &changes.core;
     let commits = core.broker.commits();

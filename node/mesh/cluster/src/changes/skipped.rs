@@ -10,12 +10,12 @@ use super::{Changes, barrier::commands::spread};
 /// For how many channels a node does that. Each takes a note on every node.
 const CHANNELS_MAX: usize = 1024;
 
-/// See [`MeshHandle::note_skipped`](crate::MeshHandle::note_skipped).
+/// See [`Notes::note_skipped`](crate::Notes::note_skipped)](crate::Notes::note_skipped).
 pub(crate) async fn note(changes: &Arc<Changes>) {
     let core = &changes.core;
     let mut skipped = Vec::new();
     for topic in core.broker.topics() {
-        let Some((first, _)) = core.broker.owed_to_unheard(&topic).await.iter().next() else {
+        let Some((first, _)) = core.broker.late_news().owed_to_unheard(&topic).await.iter().next() else {
             continue;
         };
         for channel in topic

@@ -118,7 +118,7 @@ impl Contact {
             .iter()
             .any(|node| *node != core.id() && !core.state.lock().mesh.stays_written_off(*node));
         let others = out_of_reach.into_iter().filter(|node| is_seeking || *node != core.id());
-        core.broker.note_out_of_reach(others.map(NodeId::bits).collect(), PARTED);
+        core.broker.late_news().note_out_of_reach(others.map(NodeId::bits).collect(), PARTED);
         let last = |age_ms: u64| Keep { age: Some(age_ms + UNNOTICED_MS), bytes: None };
         let since = |from| last(now.wall_ms.since(from));
         let [for_routes, for_drops] = changes.late_lists().map(|list| list.lock().owed_from_ms().map(since));
@@ -126,8 +126,8 @@ impl Contact {
         *changes.partition.lock() = silent_ms.and_then(|ms| self.review_partition(core, &view, now, ms));
         let for_silent = silent_ms.filter(|_| core.broker.has_room_to_spare()).map(last);
         let keeps = [all, latest, parted, for_routes, for_drops, for_silent];
-        core.broker.await_channels(keeps.into_iter().flatten().collect());
-        core.broker.doubt_drops(silent_ms.is_some() || for_drops.is_some());
+        core.broker.late_news().await_channels(keeps.into_iter().flatten().collect());
+        core.broker.late_news().doubt_drops(silent_ms.is_some() || for_drops.is_some());
         changes.is_anybody_silent.store(silent_ms.is_some() || may_run_apart || is_provisional, Relaxed);
 
         if std::mem::replace(&mut self.seniority, seniority) != seniority {

@@ -6,16 +6,29 @@ use bruit_layers::certificates::{CertificateStatus, TrustDigests};
 use super::MeshHandle;
 use crate::membership::keys::{Offer, Refusal, SealedAnswer, spread};
 
+/// The secrets and certificates of the mesh.
+#[derive(Debug, Clone, Copy)]
+pub struct ClusterKeys<'a> {
+    pub(crate) mesh: &'a MeshHandle,
+}
+
 impl MeshHandle {
+    /// The secrets and certificates of the mesh.
+    pub const fn keys(&self) -> ClusterKeys<'_> {
+        ClusterKeys { mesh: self }
+    }
+}
+
+impl ClusterKeys<'_> {
     /// The secrets that the nodes of the mesh share, the used one first. `None` if there are none.
     pub fn secrets(&self) -> Option<Vec<Secret>> {
-        let keyring = &self.core.state.lock().keyring;
+        let keyring = &self.mesh.core.state.lock().keyring;
         (!keyring.is_open()).then(|| keyring.held().map(|(secret, _)| secret.clone()).collect())
     }
 
     /// What a tool needs to know before it sends a request.
     pub fn keys_offer(&self) -> Result<Offer, Refusal> {
-        spread::offer(&self.membership)
+        spread::offer(&self.mesh.membership)
     }
 
     /// Carry out a sealed request on the whole mesh, and seal the answer. The operation continues if the tool
@@ -25,16 +38,16 @@ impl MeshHandle {
     /// The request is refused: see [`Refusal`].
     #[bruit_env::compiled_once]
     pub async fn keys_request(&self, request: &[u8]) -> Result<SealedAnswer, Refusal> {
-        spread::carry_out(&self.membership, request).await
+        spread::carry_out(&self.mesh.membership, request).await
     }
 
     /// Empty while certificates are derived from the secret.
     pub fn trust_digests(&self) -> TrustDigests {
-        self.membership.renewal.as_ref().map(|renewal| renewal.trust_digests()).unwrap_or_default()
+        self.mesh.membership.renewal.as_ref().map(|renewal| renewal.trust_digests()).unwrap_or_default()
     }
 
     /// `None` while certificates are derived from the secret.
     pub fn certificate_status(&self) -> Option<CertificateStatus> {
-        self.membership.renewal.as_ref().map(|renewal| renewal.status())
+        self.mesh.membership.renewal.as_ref().map(|renewal| renewal.status())
     }
 }

@@ -16,10 +16,23 @@ use crate::{
     membership::ask::Missing,
 };
 
+/// Creates, pauses and removes topics and channels in the whole mesh.
+#[derive(Debug, Clone, Copy)]
+pub struct Names<'a> {
+    pub(crate) mesh: &'a MeshHandle,
+}
+
 impl MeshHandle {
+    /// Creates, pauses and removes topics and channels in the whole mesh.
+    pub const fn names(&self) -> Names<'_> {
+        Names { mesh: self }
+    }
+}
+
+impl Names<'_> {
     /// Whether a consumer may subscribe without [`establish`](Self::establish).
     pub fn is_established(&self, name: &Name) -> bool {
-        name.is_ephemeral() || self.core.view.borrow().was_made(name)
+        name.is_ephemeral() || self.mesh.core.view.borrow().was_made(name)
     }
 
     /// Create a name in the whole mesh. A channel gets all that is published at any node after this returns.
@@ -28,21 +41,12 @@ impl MeshHandle {
     /// # Errors
     /// This node has too many topics or channels, or cannot store the change.
     pub async fn establish(&self, name: &Name, creation: Creation) -> Result<Vec<Missing>, Refused> {
-        commands::establish(&self.changes, name, creation).await
+        commands::establish(&self.mesh.changes, name, creation).await
     }
 
     /// Learn what the live nodes know of a name and its defaults. Return whether every member knows the same.
     pub async fn consult(&self, name: &Name) -> bool {
-        commands::consult(&self.changes, name).await
-    }
-
-    /// Empty or delete a queue in the whole mesh. That takes nothing that enters it after this returns. `None` if no node
-    /// knows the name.
-    ///
-    /// # Errors
-    /// This node cannot store the change.
-    pub async fn remove(&self, name: &Name, verb: Verb, asked_by: &str) -> Result<Option<Removed>, Refused> {
-        Ok(commands::run_removal(&self.changes, name, verb, asked_by).await?.map(|it| it.removed))
+        commands::consult(&self.mesh.changes, name).await
     }
 
     /// [Remove](Self::remove), and also say whether messages may stay.
@@ -52,7 +56,7 @@ impl MeshHandle {
         verb: Verb,
         asked_by: &str,
     ) -> Result<Option<Removal>, Refused> {
-        commands::run_removal(&self.changes, name, verb, asked_by).await
+        commands::run_removal(&self.mesh.changes, name, verb, asked_by).await
     }
 
     /// Delete a topic if it is certain to have no channel but these. `None` if nothing was done.
@@ -65,12 +69,12 @@ impl MeshHandle {
         channels: &[ChannelName],
         asked_by: &str,
     ) -> Result<Option<Removed>, Refused> {
-        commands::delete_with_last_channels(&self.changes, topic, channels, asked_by).await
+        commands::delete_with_last_channels(&self.mesh.changes, topic, channels, asked_by).await
     }
 
     /// Have `observe` told of each removal that this node carries out for another one. Only the first call has an effect.
     pub fn observe_removals(&self, observe: impl Fn(&Name, Verb) + Send + Sync + 'static) {
-        drop(self.changes.removal_observer.set(Box::new(observe)));
+        drop(self.mesh.changes.removal_observer.set(Box::new(observe)));
     }
 
     /// Have every other node that holds the name, now or when it is back, do what a user wants.
@@ -80,77 +84,76 @@ impl MeshHandle {
 
     /// Whether the mesh can keep one more pause, if this name needs one.
     pub fn has_room_to_pause(&self, name: &Name) -> bool {
-        self.core.state.lock().mesh.has_room_to_pause(name)
+        self.mesh.core.state.lock().mesh.has_room_to_pause(name)
     }
 
     /// A test of whether a user has paused a name on all nodes. The broker can keep it without keeping the mesh alive.
     pub fn pause_test(&self) -> Box<dyn Fn(&Name) -> bool + Send + Sync> {
-        let core = Arc::downgrade(&self.core);
+        let core = Arc::downgrade(&self.mesh.core);
         Box::new(move |name| core.upgrade().is_some_and(|core| core.state.lock().mesh.is_paused(name)))
-    }
-
-    /// When a name, or its topic, was last deleted, in milliseconds since 1970; 0 if nobody remembers.
-    pub fn deleted_ms(&self, name: &Name) -> MeshMs {
-        self.core.state.lock().mesh.deleted_ms(name)
     }
 
     /// When a name that exists was made, in milliseconds since 1970.
     pub fn made_ms(&self, name: &Name) -> Option<MeshMs> {
-        self.core.made_ms(name)
+        self.mesh.core.made_ms(name)
     }
 
     /// Whether this node can vouch for the mesh's names.
     pub fn seniority(&self) -> Seniority {
-        self.membership.joining.lock().seniority(self.core.now())
+        self.mesh.membership.joining.lock().seniority(self.mesh.core.now())
     }
 
     /// Apply a change of names, show it, and wait until it is on disk.
     pub(super) async fn change(&self, input: Input<'_>) {
-        self.core.input(input);
-        self.changes.show();
-        if !self.core.saves.settled().await {
+        self.mesh.core.input(input);
+        self.mesh.changes.show();
+        if !self.mesh.core.saves.settled().await {
             tracing::warn!("a change of names is not on disk yet; a crash now may undo it");
         }
     }
 
     /// Carry out what the copy of an absent owner's topic has missed, before it is served. Return false if it is deleted.
     pub fn catch_up_copy(&self, copy: &Arc<Topic>) -> bool {
-        follow::catch_up_copy(&self.changes, copy)
+        follow::catch_up_copy(&self.mesh.changes, copy)
     }
 
     /// This node's messages that users have removed from a channel, or deleted with their topic, within the last week. An
     /// emptying that reached all nodes is not remembered.
     pub fn removed(&self, name: &Name) -> RangeSet {
-        cuts::removed(&self.core, name, self.core.id())
+        cuts::removed(&self.mesh.core, name, self.mesh.core.id())
     }
 
     /// The messages of any owner that were deleted with their topic within the last week. Some node may still store them.
     pub fn deleted(&self, topic: &TopicName, owner: NodeId) -> RangeSet {
-        cuts::removed(&self.core, &Name::topic(topic.clone()), owner)
+        cuts::removed(&self.mesh.core, &Name::topic(topic.clone()), owner)
     }
 
     /// Whether a channel is owed none of the messages that an owner had when it went away: it was created since, and is not the
     /// first one, which would get the backlog.
     pub fn begins_behind(&self, topic: &TopicName, channel: &ChannelName, owner: NodeId) -> bool {
-        follow::begins_behind(&self.core, topic, channel, owner)
+        follow::begins_behind(&self.mesh.core, topic, channel, owner)
     }
 
     /// Make a deleted topic known again, because messages have turned up that were published after its deletion.
     pub fn keep_topic(&self, topic: &TopicName) {
-        endings::make_again(&self.changes, &Name::topic(topic.clone()));
+        endings::make_again(&self.mesh.changes, &Name::topic(topic.clone()));
     }
 
     /// Whether this node is the one to count a topic's messages, of all that may serve them.
     pub fn answers_for(&self, topic: &Topic) -> bool {
-        self.core.answers_for(topic)
+        self.mesh.core.answers_for(topic)
     }
 
     /// Note that a consumer subscribes to a channel, and so wants it to exist. That asks no other node.
     pub fn note_subscription(&self, name: &Name) {
         debug_assert!(name.channel.is_some());
-        let view = self.core.view.borrow();
+        let view = self.mesh.core.view.borrow();
         if !name.is_ephemeral() && view.was_made(name) {
-            self.changes.subscriptions.lock().note(name, self.core.now().elapsed, view.last_deletion(name));
+            self.mesh.changes.subscriptions.lock().note(
+                name,
+                self.mesh.core.now().elapsed,
+                view.last_deletion(name),
+            );
         }
     }
 }

@@ -18,27 +18,30 @@ use crate::{
     membership::ask::Missing,
 };
 
+/// Changes the policies of the mesh, and follows late ones.
+#[derive(Debug, Clone, Copy)]
+pub struct MeshPolicies<'a> {
+    pub(crate) mesh: &'a MeshHandle,
+}
+
 impl MeshHandle {
+    /// Changes the policies of the mesh, and follows late ones.
+    pub const fn policies(&self) -> MeshPolicies<'_> {
+        MeshPolicies { mesh: self }
+    }
+}
+
+impl MeshPolicies<'_> {
     /// Wait until the live nodes follow policies that were set or unset here, each given by its pattern and key. Return the
     /// nodes that do not.
     pub async fn spread_policies(&self, policies: &[(&str, &str)]) -> Vec<Missing> {
-        commands::spread_policies(&self.changes, policies).await
+        commands::spread_policies(&self.mesh.changes, policies).await
     }
 
     /// Wait until a node that starts follows the policies of its mesh, unless that takes long. A publish that it takes before would
     /// miss the homes that it has not heard of. So under `--when-alone wait`, a new node holds publishes back until it has them.
     pub async fn hear_policies(&self, exit: &bruit_env::exit::Exiting) {
-        policies::hear(&self.changes, exit).await;
-    }
-
-    /// Whether the mesh can keep one more policy, if this one is new.
-    pub fn has_room_for_policy(&self, pattern: &str, key: &str) -> bool {
-        self.core.state.lock().mesh.has_room_for_policy(pattern, key)
-    }
-
-    /// Set a policy in the whole mesh, or unset it. It applies in any case; return whether it is on disk here too.
-    pub async fn set_policy(&self, pattern: String, key: String, value: Option<String>, by: String) -> bool {
-        self.store_policies(&[Setting { pattern, key, value }], &by, Unset::Remembered).await
+        policies::hear(&self.mesh.changes, exit).await;
     }
 
     /// Like [`set_policy`](Self::set_policy), for several that belong to one queue. An empty value unsets a policy, and the mesh
@@ -50,8 +53,8 @@ impl MeshHandle {
     /// Have policies, each given by its pattern and key, outlive a deletion of their queue that this node has not heard of.
     pub async fn renew_policies(&self, policies: &[(&str, &str)]) {
         let edits = policies.iter().map(|name| (*name, PolicyEdit::Renew)).collect();
-        self.core.with_mesh(|mesh, now| mesh.edit_policies(now, &edits, ""));
-        tokio::join!(biased; self.spread_policies(policies), self.core.saves.settled_at_first_try());
+        self.mesh.core.with_mesh(|mesh, now| mesh.edit_policies(now, &edits, ""));
+        tokio::join!(biased; self.spread_policies(policies), self.mesh.core.saves.settled_at_first_try());
     }
 
     /// Write settings into the catalogue, unchecked and under one stamp. They apply in any case; return whether they are on disk here too.
@@ -59,57 +62,60 @@ impl MeshHandle {
         if settings.is_empty() {
             return true;
         }
-        self.core.with_mesh(|mesh, now| policies::write(mesh, now, settings, by, unset));
-        policies::show_and_save(&self.changes, settings).await
+        self.mesh.core.with_mesh(|mesh, now| policies::write(mesh, now, settings, by, unset));
+        policies::show_and_save(&self.mesh.changes, settings).await
     }
 
     /// Write the defaults of one queue into the catalogue, as one change.
     pub async fn store_defaults(&self, settings: &[Setting], by: &str, how: Declaring) -> Stored {
-        defaults::store(&self.changes, settings, by, how).await
+        defaults::store(&self.mesh.changes, settings, by, how).await
     }
 
     /// Whether a policy has been replaced whose drops may have to be undone.
     pub fn has_late_drops(&self) -> bool {
-        let list = self.changes.drop_changes.lock();
+        let list = self.mesh.changes.drop_changes.lock();
         list.all().iter().any(|it| it.before.is_some() && it.owed_from.is_some())
     }
 
     /// Whether somebody may have added a route of which this node has not heard. Any member may have been cut off a moment ago.
     pub fn may_miss_routes(&self) -> bool {
-        self.core.view().members().len() > 1
-            || self.changes.is_anybody_silent.load(Relaxed)
-            || self.core.broker.is_unsure()
+        self.mesh.core.view().members().len() > 1
+            || self.mesh.changes.is_anybody_silent.load(Relaxed)
+            || self.mesh.core.broker.is_unsure()
     }
 
     /// Whether some publishes may have to be routed again, now or in a moment.
     pub fn has_late_routes(&self) -> bool {
-        !self.changes.route_changes.lock().all().is_empty()
+        !self.mesh.changes.route_changes.lock().all().is_empty()
     }
 
     /// What can be made up for now. `configured` are the policies in this node's settings.
     pub fn late_routes(&self, configured: &[Policy]) -> Option<LateRoutes> {
-        late_routes::due(&self.changes, configured)
+        late_routes::due(&self.mesh.changes, configured)
     }
 
     /// For how long publishes have waited for late routes, and why, if a target refuses them.
     pub fn stuck_routes(&self) -> Option<(Duration, String)> {
-        let list = self.changes.route_changes.lock();
-        Some((self.core.now().elapsed.saturating_sub(list.all().first()?.heard_at), list.obstacle.clone()?))
+        let list = self.mesh.changes.route_changes.lock();
+        Some((
+            self.mesh.core.now().elapsed.saturating_sub(list.all().first()?.heard_at),
+            list.obstacle.clone()?,
+        ))
     }
 
     /// Say how many messages of each source have yet to take them, and why they cannot go on, if so.
     pub fn set_unrouted(&self, left: Vec<(TopicName, u64)>, obstacle: Option<String>) {
-        let mut list = self.changes.route_changes.lock();
+        let mut list = self.mesh.changes.route_changes.lock();
         (list.left, list.obstacle) = (left, obstacle);
     }
 
     /// The numbers that were last [said](Self::set_unrouted).
     pub fn unrouted(&self) -> Vec<(TopicName, u64)> {
-        self.changes.route_changes.lock().left.clone()
+        self.mesh.changes.route_changes.lock().left.clone()
     }
 
     /// Note that every publish that was owed these routes is durable in their targets.
     pub fn finish_late_routes(&self, routes: &LateRoutes) {
-        late_routes::finish(&self.changes, routes);
+        late_routes::finish(&self.mesh.changes, routes);
     }
 }

@@ -11,28 +11,41 @@ use serde::de::DeserializeOwned;
 use super::MeshHandle;
 use crate::membership::ask::{self, Answer, Answerer, Answers, Missing, Question, Request, Who};
 
+/// Asks other nodes, and says who has not answered.
+#[derive(Debug, Clone, Copy)]
+pub struct Questions<'a> {
+    pub(crate) mesh: &'a MeshHandle,
+}
+
 impl MeshHandle {
+    /// Asks other nodes, and says who has not answered.
+    pub const fn questions(&self) -> Questions<'_> {
+        Questions { mesh: self }
+    }
+}
+
+impl Questions<'_> {
     /// Answer the questions of other nodes by `answerer` from now on.
     pub fn answer_by(&self, answerer: Answerer) {
         // There is one HTTP side for each node.
-        drop(self.membership.answerer.set(answerer));
+        drop(self.mesh.membership.answerer.set(answerer));
     }
 
     /// Whether a peer missed its last deadline. A screen refresh need not wait for it again.
     pub fn is_silent(&self, peer: NodeId) -> bool {
-        self.membership.silent.lock().contains(&peer)
+        self.mesh.membership.silent.lock().contains(&peer)
     }
 
     /// The members of a view that are away, and had this topic or channel when they went.
     pub fn absent<'v>(&self, view: &'v View, topic: &str, channel: Option<&str>) -> Vec<&'v Member> {
-        self.core.absent(view, topic, channel)
+        self.mesh.core.absent(view, topic, channel)
     }
 
     /// The nodes that would be asked if they were not away.
     pub fn away(&self, who: Who<'_>) -> Vec<Missing> {
-        let view = self.view();
-        let (_, away) = who.members(&self.core, &view);
-        away.into_iter().map(|member| Missing::away(member, self.core.now().wall_ms)).collect()
+        let view = self.mesh.view();
+        let (_, away) = who.members(&self.mesh.core, &view);
+        away.into_iter().map(|member| Missing::away(member, self.mesh.core.now().wall_ms)).collect()
     }
 
     /// Ask other nodes concurrently. A node that no longer has the queue in question is neither an answer nor missing.
@@ -44,12 +57,12 @@ impl MeshHandle {
     ) -> Answers<R::Response> {
         let (path, query) = request.target();
         let question = Question { method: R::METHOD, path: path.as_ref(), query: &query, timeout };
-        ask::ask_and_read(&self.membership, who, question, R::read_response).await
+        ask::ask_and_read(&self.mesh.membership, who, question, R::read_response).await
     }
 
     /// Like [`request`](Self::request), for a client's HTTP request that is passed on as it is.
     pub async fn ask<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
-        ask::ask_and_read(&self.membership, who, question, |json| serde_json::from_slice(json)).await
+        ask::ask_and_read(&self.mesh.membership, who, question, |json| serde_json::from_slice(json)).await
     }
 
     /// Like [`request`](Self::request), but also ask the other nodes that are alive, since gossip may not have told yet that they have the
@@ -60,15 +73,17 @@ impl MeshHandle {
         request: &R,
         timeout: Duration,
     ) -> Answers<R::Response> {
-        let view = self.view();
-        let (expected, away) = who.members(&self.core, &view);
+        let view = self.mesh.view();
+        let (expected, away) = who.members(&self.mesh.core, &view);
         let expected = BTreeSet::from_iter(expected.iter().map(|member| member.peer.id));
         let alive = view.members().iter().filter(|it| it.state == MemberState::Alive).map(|it| it.peer.id);
         let asked = Vec::from_iter(&expected | &alive.collect());
 
         let mut answers = self.request(Who::Only(&asked), request, timeout).await;
         answers.missing.retain(|it| expected.contains(&it.at.node));
-        answers.missing.splice(..0, away.into_iter().map(|it| Missing::away(it, self.core.now().wall_ms)));
+        answers
+            .missing
+            .splice(..0, away.into_iter().map(|it| Missing::away(it, self.mesh.core.now().wall_ms)));
         answers
     }
 
@@ -78,7 +93,7 @@ impl MeshHandle {
         peers: Vec<Peer>,
         question: Question<'_>,
     ) -> BTreeMap<NodeId, Result<Answer, String>> {
-        ask::ask_raw(&self.membership, peers, question).await
+        ask::ask_raw(&self.mesh.membership, peers, question).await
     }
 
     /// Like [`ask_raw`](Self::ask_raw), for a POST with a body.
@@ -89,7 +104,7 @@ impl MeshHandle {
         timeout: Duration,
     ) -> BTreeMap<NodeId, Result<Answer, String>> {
         ask::ask_each(
-            &self.membership,
+            &self.mesh.membership,
             peers,
             [format!("POST {path}?nodes=here\n").as_bytes(), body].concat().into(),
             timeout,

@@ -147,8 +147,9 @@ impl Who<'_> {
             Self::Only(ids) => (ids.iter().filter_map(|id| view.member(*id)).collect(), Vec::new()),
             Self::Messages(topic, channel) => {
                 // Several replicas that all serve an owner have yet to merge what they have.
-                let is_served =
-                    |owner| core.broker.replicates(topic) && view.orphaned_replicas(owner).count() == 1;
+                let is_served = |owner| {
+                    core.broker.outgoing().replicates(topic) && view.orphaned_replicas(owner).count() == 1
+                };
                 (
                     view.producers(topic).into_iter().map(|producer| producer.member).collect(),
                     core.absent(view, topic, channel)
@@ -169,7 +170,7 @@ impl Who<'_> {
     }
 }
 
-/// See [`MeshHandle::name`](crate::MeshHandle::name).
+/// See [`Members::name`](crate::Members::name)](crate::Members::name).
 pub(crate) fn own_name(core: &Core) -> NodeName {
     let view = core.view();
     view.member(view.me()).map_or(NodeName { node: view.me(), host: String::new() }, NodeName::of)
@@ -198,7 +199,7 @@ pub(crate) async fn ask_and_read<T>(
     answers
 }
 
-/// See [`MeshHandle::ask_raw`](crate::MeshHandle::ask_raw).
+/// See [`Questions::ask_raw`](crate::Questions::ask_raw)](crate::Questions::ask_raw).
 pub(crate) async fn ask_raw(
     membership: &Arc<Membership>,
     peers: Vec<Peer>,

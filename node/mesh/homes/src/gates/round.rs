@@ -57,7 +57,7 @@ impl<'a> Round<'a> {
         let node = &self.home_terms.node;
         let everybody = &self.question.backlogs.asked;
         // Any of them may have copies of a former home that has retired.
-        if !node.mesh.expected_members().is_empty() {
+        if !node.mesh.members().expected_members().is_empty() {
             return Outcome::AwaitsMesh;
         }
 
@@ -144,7 +144,8 @@ impl<'a> Round<'a> {
         let node = &self.home_terms.node;
         let gets_history = node.broker.policies().start(topic.as_str(), channel.as_str()).is_some();
         gets_history
-            || !(node.mesh.begins_behind(topic, channel, owner) || node.has_left_nothing(self.view, owner))
+            || !(node.mesh.names().begins_behind(topic, channel, owner)
+                || node.has_left_nothing(self.view, owner))
     }
 
     /// Tell this node's channels how many of their messages wait elsewhere.
@@ -170,8 +171,8 @@ impl Progress<'_> {
             }
         }
         if !self.notes.is_empty() {
-            let news = node.mesh.change_homes(&self.notes);
-            node.mesh.spread_homes(news).await;
+            let news = node.mesh.notes().change_homes(&self.notes);
+            node.mesh.notes().spread_homes(news).await;
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The caller tells an age, and not a time, so the two wall clocks need not agree. The owner counts it from its own question.
 //! A slow line can then add a message that is a little older than the subscription, but never leaves one out.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use bruit_broker::{Consumed, Topic};
 use bruit_cluster::{RecvHalf, SendHalf};
@@ -20,7 +20,7 @@ const QUESTIONS_MAX: usize = 3;
 /// # Errors
 /// The link broke, or the peer sent something invalid.
 pub(crate) async fn first_wanted(
-    topic: &Topic,
+    topic: &Arc<Topic>,
     consumed: &Consumed,
     send: &mut SendHalf,
     recv: &mut RecvHalf,
@@ -31,13 +31,13 @@ pub(crate) async fn first_wanted(
 
     let mut first = 0;
     for _ in 0..QUESTIONS_MAX {
-        if !topic.has_messages_from(first) {
+        if !topic.broadcasts().has_messages_from(first) {
             break;
         }
         let asked = Instant::now();
         let age = ask_age(send, recv).await?;
         let doubt = asked.elapsed();
-        first = first.max(topic.first_younger_than(age.saturating_add(doubt)).await);
+        first = first.max(topic.positions().first_younger_than(age.saturating_add(doubt)).await);
         if doubt < QUICK {
             break;
         }
@@ -47,8 +47,8 @@ pub(crate) async fn first_wanted(
 
 /// The first message that is known to have come while the caller was `listening`. Earlier ones may be the topic's backlog.
 pub(crate) async fn first_heard(topic: &Topic, listening: Duration) -> u64 {
-    let end = topic.end();
-    if topic.has_unclaimed() { topic.first_younger_than(listening).await } else { end }
+    let end = topic.messages().end();
+    if topic.unclaimed().has_any() { topic.positions().first_younger_than(listening).await } else { end }
 }
 
 async fn ask_age(send: &mut SendHalf, recv: &mut RecvHalf) -> io::Result<Duration> {

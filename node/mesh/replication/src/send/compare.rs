@@ -119,12 +119,17 @@ impl Sender {
         let mut count = 0;
         let is_handed_over = self.replication.is_draining();
         for topic in self.topics() {
-            let (end, moves) = (topic.end(), topic.moves());
+            let (end, moves) = (topic.messages().end(), topic.moves());
             let rests = resting.contains_key(&(topic.number(), end, moves));
             // A needless question costs less than listing a large backlog twice.
-            let is_large = || topic.rest_after_listing() > INTERVAL.first && topic.unfinished() > 0;
-            let has_backlog = !rests && !topic.is_hidden() && (is_large() || !topic.backlog().is_empty());
-            if has_backlog || (self.replication.broker.copies_finished(topic.key()) && !topic.is_bare()) {
+            let is_large =
+                || topic.replication().rest_after_listing() > INTERVAL.first && topic.unfinished() > 0;
+            let has_backlog =
+                !rests && !topic.is_hidden() && (is_large() || !topic.replication().backlog().is_empty());
+            if has_backlog
+                || (self.replication.broker.late_news().copies_finished(topic.key())
+                    && !topic.positions().is_bare())
+            {
                 questions.push(Question { topic, end, moves, has_backlog, is_handed_over });
             }
             count += 1;
@@ -173,21 +178,24 @@ impl Sender {
             };
 
             let backlog = if has_backlog {
-                lacking(topic.backlog(), answer.synced.0.get(key))
+                lacking(topic.replication().backlog(), answer.synced.0.get(key))
             } else {
                 RangeSet::default()
             };
             difference.backlog += backlog.count();
             if has_backlog && backlog.is_empty() {
-                resting.insert((topic.number(), end, moves), Instant::now() + topic.rest_after_listing());
+                resting.insert(
+                    (topic.number(), end, moves),
+                    Instant::now() + topic.replication().rest_after_listing(),
+                );
             }
             tracing::debug!(
                 "{} lacks {backlog:?} of {key}, which needs {:?}",
-                self.replication.mesh.label(self.task.route.peer.id),
-                topic.backlog()
+                self.replication.mesh.members().label(self.task.route.peer.id),
+                topic.replication().backlog()
             );
             let retained = answer.history.0.get(key);
-            let mut history = lacking(topic.retained().await, retained);
+            let mut history = lacking(topic.history().retained().await, retained);
             // Events go to replicas that take them, but their absence raises no alarm and holds up no drain.
             difference.history += if topic.is_reserved() { 0 } else { history.count() };
             if retained.is_none() {
@@ -195,7 +203,9 @@ impl Sender {
             }
             if retained.is_some() || is_handed_over {
                 let has = retained.or_else(|| answer.synced.0.get(key));
-                history.extend(lacking(self.replication.broker.owed_to_unheard(&topic).await, has).iter());
+                history.extend(
+                    lacking(self.replication.broker.late_news().owed_to_unheard(&topic).await, has).iter(),
+                );
             }
 
             if self.takes_messages(key) && !backlog.is_empty() {
@@ -208,7 +218,7 @@ impl Sender {
                     difference.history_to_send.push(history);
                 }
             }
-            if count % AT_A_TIME == 0 || topic.rest_after_listing() > INTERVAL.first {
+            if count % AT_A_TIME == 0 || topic.replication().rest_after_listing() > INTERVAL.first {
                 yield_now().await;
             }
         }

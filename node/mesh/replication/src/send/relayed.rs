@@ -76,9 +76,9 @@ impl Relayed {
     async fn look(&mut self, topics: &mut [CatchUp]) -> Look {
         let mut look = Look::default();
         for (count, (lacking, (unfinished, size))) in (1..).zip(topics.iter_mut().zip(&mut self.unfinished)) {
-            if is_relayed(lacking.topic()) && lacking.topic().rest_after_listing() <= REST_MAX {
+            if is_relayed(lacking.topic()) && lacking.topic().replication().rest_after_listing() <= REST_MAX {
                 let (before, unsent) = (unfinished.count(), lacking.wanted().count());
-                *unfinished = unfinished.intersection(&lacking.topic().backlog());
+                *unfinished = unfinished.intersection(&lacking.topic().replication().backlog());
                 lacking.narrow(unfinished);
                 look.finished += (before - unfinished.count()) * *size;
                 look.spared += (unsent - lacking.wanted().count()) * *size;

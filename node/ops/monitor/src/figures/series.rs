@@ -139,7 +139,7 @@ impl Series {
         let more: usize =
             POLICIES.iter().map(|(.., value)| channels().filter(|row| value(row) > 0).count()).sum();
         let unclaimed = Vec::from_iter(rows.iter().filter_map(|row| {
-            let count = sources.broker.topic(&row.topic)?.unclaimed_count();
+            let count = sources.broker.topic(&row.topic)?.unclaimed().count();
             (count > 0).then(|| (row.topic.clone(), count))
         }));
         let more = more + unclaimed.len();

@@ -176,7 +176,7 @@ async fn change_everywhere(
         let view = node.mesh.current_view().await;
         if view.knows(name.topic.as_str()) && !view.was_made(&name) && !name.is_ephemeral() {
             // A node that is late is not named: that would say that it has not redelivered.
-            node.mesh.establish(&name, Creation::Queue).await?;
+            node.mesh.names().establish(&name, Creation::Queue).await?;
         }
     }
 
@@ -259,23 +259,25 @@ async fn change_part(
     let selector = &Selector { filter, ..selector(node, topic, &change.target.selection) };
     let source = change.out_of.as_ref().map(|name| topic.channel(name.as_str()));
     let picked = match (source, channel) {
-        _ if verb == Verb::Promote => topic.promote(delays, channel.as_ref(), selector, dry).await,
+        _ if verb == Verb::Promote => topic.history().promote(delays, channel.as_ref(), selector, dry).await,
         // This node does not have the source channel.
         (Some(None), _) => Ok(Picked::default()),
         // A dry run for a channel that does not exist yet.
-        (Some(Some(source)), None) => topic.skip(&source, selector, true).await,
-        (None, None) if verb == Verb::Cancel => topic.cancel(selector, dry).await.map(|(picked, numbers)| {
-            if !dry {
-                node.mesh.note_cancelled(topic, &numbers);
-            }
-            picked
-        }),
-        (None, None) => topic.count(selector).await,
-        (Some(Some(source)), Some(channel)) => {
-            node.broker.redrive(topic, (&source, channel), selector, rate, dry).await
+        (Some(Some(source)), None) => topic.history().skip(&source, selector, true).await,
+        (None, None) if verb == Verb::Cancel => {
+            topic.history().cancel(selector, dry).await.map(|(picked, numbers)| {
+                if !dry {
+                    node.mesh.notes().note_cancelled(topic, &numbers);
+                }
+                picked
+            })
         }
-        (None, Some(channel)) if verb == Verb::Skip => topic.skip(channel, selector, dry).await,
-        (None, Some(channel)) => topic.replay(channel, selector, rate, dry).await,
+        (None, None) => topic.history().count(selector).await,
+        (Some(Some(source)), Some(channel)) => {
+            node.broker.dead_letters().redrive(topic, (&source, channel), selector, rate, dry).await
+        }
+        (None, Some(channel)) if verb == Verb::Skip => topic.history().skip(channel, selector, dry).await,
+        (None, Some(channel)) => topic.history().replay(channel, selector, rate, dry).await,
     };
     let picked = picked.map_err(|error| unreadable(topic, error))?;
     if !dry && picked.messages > 0 {

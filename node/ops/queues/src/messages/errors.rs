@@ -99,7 +99,7 @@ impl Queues {
         let Answers { nodes, mut missing } =
             reach.ask(&self.node, Who::All, &request, SCAN, Some(mine)).await;
         if reach == Reach::Mesh {
-            missing.extend(self.node.mesh.away(Who::Messages(dead.topic.as_str(), None)));
+            missing.extend(self.node.mesh.questions().away(Who::Messages(dead.topic.as_str(), None)));
         }
         Ok(ErrorGroups { missing, ..group(nodes.into_iter().map(|node| node.value).collect()) })
     }
@@ -116,8 +116,13 @@ impl Queues {
             return LastErrors::new();
         };
         let dead = &Queue { topic: source.topic.clone(), channel: dead };
-        let others =
-            self.node.mesh.request(who, &ErrorsRequest { queue: dead, ids: Some(ids) }, timeout).await.nodes;
+        let others = self
+            .node
+            .mesh
+            .questions()
+            .request(who, &ErrorsRequest { queue: dead, ids: Some(ids) }, timeout)
+            .await
+            .nodes;
         let mut vanished = vanished_among(&self.node, dead, ids.iter().map(String::as_str));
         vanished.extend(others.iter().flat_map(|node| node.value.vanished.iter().cloned()));
         let mut texts = Vec::from_iter(others.into_iter().flat_map(|node| node.value.texts));

@@ -223,7 +223,9 @@ async fn ask_all(
         tokio::join!(reach.ask(node, who, &request, SCAN, None), search_here(node, topics, find));
     answers.nodes.push(here(node, mine?));
 
-    answers.missing.extend(topics.iter().flat_map(|topic| mesh.away(Who::Messages(topic.as_str(), None))));
+    answers
+        .missing
+        .extend(topics.iter().flat_map(|topic| mesh.questions().away(Who::Messages(topic.as_str(), None))));
     Ok(answers)
 }
 

@@ -163,7 +163,7 @@ pub(super) async fn peek_here(node: &NodeParts, peek: &Peek) -> Result<Option<Me
 
         let channel = channel.as_deref().map(|channel| (channel, state));
         let wanted = Selector { filter: filter.clone(), ..selector(node, &topic, &target.selection) };
-        let seen = topic.look(channel, &wanted, (count, BYTES_MAX)).await;
+        let seen = topic.history().look(channel, &wanted, (count, BYTES_MAX)).await;
         let (seen, next_ms) = seen.map_err(|error| unreadable(&topic, error))?;
         let messages = seen.iter().filter_map(Message::with_state).map(|message| here(node, message));
         mine.add(Messages { messages: messages.collect(), next_ms, ..Messages::default() }, count);
@@ -176,7 +176,7 @@ pub(super) async fn peek_here(node: &NodeParts, peek: &Peek) -> Result<Option<Me
 async fn oldest_first(queues: Vec<Queue>) -> Vec<(u64, Queue)> {
     let (is_one, mut timed) = (queues.len() == 1, Vec::new());
     for queue in queues {
-        let first_ms = if is_one { None } else { queue.0.published_ms(0).await };
+        let first_ms = if is_one { None } else { queue.0.messages().published_ms(0).await };
         timed.push((first_ms.unwrap_or(0), queue));
     }
     timed.sort_by_key(|(first_ms, _)| *first_ms);

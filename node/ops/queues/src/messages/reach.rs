@@ -52,7 +52,7 @@ impl Reach {
         mine: Option<R::Response>,
     ) -> Answers<R::Response> {
         let mut answers = match self {
-            Self::Mesh => node.mesh.request(who, request, timeout).await,
+            Self::Mesh => node.mesh.questions().request(who, request, timeout).await,
             Self::Here | Self::Peer => Answers { nodes: Vec::new(), missing: Vec::new() },
         };
         answers.nodes.splice(..0, mine.map(|mine| here(node, mine)));
@@ -62,7 +62,7 @@ impl Reach {
 
 /// Label a value as this node's.
 pub(super) fn here<T>(node: &NodeParts, value: T) -> At<T> {
-    At { at: node.mesh.name(), value }
+    At { at: node.mesh.members().name(), value }
 }
 
 pub(super) fn unreadable(topic: &Topic, error: io::Error) -> MessagesError {

@@ -52,7 +52,7 @@ impl Queues {
             let room = room.map_err(|_| Error::AnswersUnread)?;
             let reading = round::round(self, reach, &mut read).await?;
             let has_news = !reading.messages.is_empty() || !reading.gone.is_empty();
-            if has_news || Instant::now() >= deadline || self.node.broker.is_handing_over() {
+            if has_news || Instant::now() >= deadline || self.node.broker.leases().is_handing_over() {
                 return Ok(encode(&reading));
             }
 

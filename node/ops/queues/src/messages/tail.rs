@@ -106,7 +106,7 @@ impl Queues {
             node.broker.topics_named(&tail.topic).iter().filter(|it| node.replication.answers_for(it))
         {
             let Some(owner) = served.key().owner().map(NodeId::new) else { continue };
-            let since = since(owner).map(|next| if next == UNKNOWN { served.end() } else { next });
+            let since = since(owner).map(|next| if next == UNKNOWN { served.messages().end() } else { next });
             let page = newest(node, tail, served, &filter, since).await;
             mine.messages.extend(page.messages);
             mine.skipped += page.skipped;
@@ -181,8 +181,8 @@ async fn newest(
         // The last matches of a filter may lie far back.
         _ => MESSAGES_MAX as u64,
     };
-    let from = topic.last(span).max(since.unwrap_or(0));
-    let browsed = match topic.browse(from, MESSAGES_MAX, BYTES_MAX).await {
+    let from = topic.messages().last(span).max(since.unwrap_or(0));
+    let browsed = match topic.messages().browse(from, MESSAGES_MAX, BYTES_MAX).await {
         Ok(browsed) => browsed,
         Err(error) => {
             tracing::warn!("cannot show the messages of topic {}: {error}", topic.name());
@@ -200,7 +200,7 @@ async fn newest(
     wanted.drain(..wanted.len().saturating_sub(limit));
     let left_out = (meant - wanted.len()) as u64;
     let skipped = since.map_or(0, |since| {
-        left_out + if since == UNKNOWN { 0 } else { topic.published_between(since, from) }
+        left_out + if since == UNKNOWN { 0 } else { topic.messages().published_between(since, from) }
     });
     let cut = tail.cut.unwrap_or(usize::MAX);
     let messages = wanted.iter().map(|message| here(node, Message::new(message, cut))).collect();

@@ -71,8 +71,11 @@ impl Target {
         let channel = self.channel.as_ref().filter(|_| !is_new).map(ChannelName::as_str);
         let mut answers = Answers { nodes: Vec::new(), missing: Vec::new() };
         if reach == Reach::Mesh {
-            answers =
-                node.mesh.request_widely(Who::Messages(self.topic.as_str(), channel), request, SCAN).await;
+            answers = node
+                .mesh
+                .questions()
+                .request_widely(Who::Messages(self.topic.as_str(), channel), request, SCAN)
+                .await;
         }
         answers.nodes.splice(..0, mine.map(|mine| here(node, mine)));
 
@@ -88,12 +91,17 @@ impl Target {
 
 /// Whether `topic` may have had more of the selected messages than it has now.
 pub(super) async fn gone(node: &NodeParts, topic: &Topic, selection: &Selection) -> Option<Gone> {
-    explain_gone(node, topic, selection, topic.gone_before_ms().await)
+    explain_gone(node, topic, selection, topic.history().gone_before_ms().await)
 }
 
 /// The same for a replay, which also leaves out what a quota has given up.
 pub(super) async fn gone_for_replay(node: &NodeParts, topic: &Topic, selection: &Selection) -> Option<Gone> {
-    explain_gone(node, topic, selection, topic.gone_before_ms().await.max(topic.cut_before_ms().await))
+    explain_gone(
+        node,
+        topic,
+        selection,
+        topic.history().gone_before_ms().await.max(topic.history().cut_before_ms().await),
+    )
 }
 
 fn explain_gone(

@@ -89,10 +89,14 @@ impl Queues {
         let (before, after) = self.policies_around(&setting, &view);
         let mut report = self.preview_here(&setting, &view, (&before, &after)).await;
         let mut consumers = Consumers::default();
-        report.attendance.take().into_iter().for_each(|mine| consumers.add(&self.node.mesh.name(), mine));
+        report
+            .attendance
+            .take()
+            .into_iter()
+            .for_each(|mine| consumers.add(&self.node.mesh.members().name(), mine));
         let mut unasked = None;
         if reach == Reach::Mesh {
-            let answers = self.node.mesh.request(Who::All, &PreviewRequest(&setting), SCAN).await;
+            let answers = self.node.mesh.questions().request(Who::All, &PreviewRequest(&setting), SCAN).await;
             for At { at, value: mut theirs } in answers.nodes {
                 theirs.attendance.take().into_iter().for_each(|it| consumers.add(&at, it));
                 report.add(theirs);
@@ -109,7 +113,7 @@ impl Queues {
                 &view,
                 &after,
                 &consumers,
-                self.node.mesh.pause_test(),
+                self.node.mesh.names().pause_test(),
             ));
         }
         report.notes.extend(unasked);
@@ -147,7 +151,7 @@ impl Queues {
         let policy = Policy { pattern: pattern.clone(), key: key.clone(), value: String::new() };
         matching_topics(&view, &policy)
             .iter()
-            .flat_map(|topic| mesh.away(Who::Messages(topic.as_str(), None)))
+            .flat_map(|topic| mesh.questions().away(Who::Messages(topic.as_str(), None)))
             .collect()
     }
 
@@ -157,7 +161,8 @@ impl Queues {
     fn note_on_unasked(&self, setting: &Setting, missing: &[Missing]) -> Option<String> {
         let mesh = &self.node.mesh;
         let view = mesh.view();
-        let away = view.members().iter().filter(|it| !it.is_live() && !mesh.has_retired(&it.peer));
+        let away =
+            view.members().iter().filter(|it| !it.is_live() && !mesh.departures().has_retired(&it.peer));
         let unasked = away
             .map(|member| member.peer.id)
             .filter(|id| *id != mesh.node_id() && missing.iter().all(|it| it.at.node != *id))
@@ -212,7 +217,7 @@ impl Queues {
         let (unconsumed, attendance) = unattended::losses(node, &topics, view, (before, after));
         let (filtered, filtered_more) = sifting::filtered(&topics, before, after).await;
 
-        let here = |value| At { at: node.mesh.name(), value };
+        let here = |value| At { at: node.mesh.members().name(), value };
         let lost = |Loss { topic, channel, messages, dead }| here(Lost { topic, channel, messages, dead });
         let mut report = Losses {
             losses: found.into_iter().map(lost).chain(unconsumed.into_iter().map(here)).collect(),
@@ -252,8 +257,12 @@ impl Queues {
     async fn idle_route_warning(&self, policy: &Policy) -> Option<String> {
         let route = Some(policy).filter(|it| is_route(&it.key))?.clone().written().ok()?;
         let mut messages = self.try_route_here(&route).await.filter(|mine| mine.fit == 0)?.messages;
-        let others =
-            self.node.mesh.request(Who::All, &PreviewRequest(&Setting::of(&route)), INTERACTIVE).await;
+        let others = self
+            .node
+            .mesh
+            .questions()
+            .request(Who::All, &PreviewRequest(&Setting::of(&route)), INTERACTIVE)
+            .await;
         for theirs in others.nodes.iter().filter_map(|node| node.value.keyed) {
             messages += (theirs.fit == 0).then_some(theirs.messages)?;
         }

@@ -46,6 +46,7 @@ pub(crate) async fn filtered(
             }
             // What cannot be read says nothing.
             let (seen, _) = topic
+                .history()
                 .look(Some((&channel, None)), &Selector::default(), WAITING_MAX)
                 .await
                 .unwrap_or_default();
@@ -75,7 +76,10 @@ pub(crate) async fn keyed(topics: &[Arc<Topic>], policy: &Policy) -> Option<Sift
     let trial = Trial::of(policy).filter(|_| policy.key != "only")?;
     let (mut sifted, mut room) = (Sifted::default(), READ_MAX);
     for topic in topics.iter().filter(|topic| policy.matches_topic(topic.name().as_str())) {
-        let latest = topic.browse(topic.last(LATEST_MAX.0), usize::MAX, LATEST_MAX.1.min(room)).await;
+        let latest = topic
+            .messages()
+            .browse(topic.messages().last(LATEST_MAX.0), usize::MAX, LATEST_MAX.1.min(room))
+            .await;
         for (_, frame) in latest.unwrap_or_default().messages {
             room = room.saturating_sub(frame.len());
             sifted.messages += 1;

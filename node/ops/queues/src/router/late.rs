@@ -107,7 +107,8 @@ fn why_stuck(source: &TopicName, why: &Refused) -> String {
 }
 
 fn unrouted_in(sources: &[(Arc<Topic>, Range<u64>)]) -> Vec<(TopicName, u64)> {
-    let count = |topic: &Topic, numbers: &Range<u64>| topic.published_between(numbers.start, numbers.end);
+    let count =
+        |topic: &Topic, numbers: &Range<u64>| topic.messages().published_between(numbers.start, numbers.end);
     sources.iter().map(|(topic, numbers)| (topic.name().clone(), count(topic, numbers))).collect()
 }
 
@@ -125,7 +126,9 @@ impl PublishRouter {
 
     /// The topic of this name, which only routes, if it is to keep what passes now.
     pub(super) fn keeper(&self, name: &TopicName) -> Option<Arc<Topic>> {
-        if name.is_ephemeral() || !(self.late.keeps_always.load(Relaxed) || self.mesh.may_miss_routes()) {
+        if name.is_ephemeral()
+            || !(self.late.keeps_always.load(Relaxed) || self.mesh.policies().may_miss_routes())
+        {
             return None;
         }
         self.broker.topic_or_create(name).ok()
@@ -160,9 +163,9 @@ impl PublishRouter {
             let shown = self.mesh.views_shown();
             self.make_kept_history().await;
             // What a retired node stored would reach nobody.
-            if !self.mesh.has_left() {
+            if !self.mesh.members().has_left() {
                 if current.is_none()
-                    && let Some(routes) = self.mesh.late_routes(&configured)
+                    && let Some(routes) = self.mesh.policies().late_routes(&configured)
                 {
                     missed_until = routes.followed_at();
                     current = Some(self.begin_catch_up(routes).await);
@@ -173,7 +176,8 @@ impl PublishRouter {
                 self.route_recent(missed_until).await;
             }
 
-            let is_idle = !self.mesh.has_late_routes() && self.late.recent.lock().publishes.is_empty();
+            let is_idle =
+                !self.mesh.policies().has_late_routes() && self.late.recent.lock().publishes.is_empty();
             if is_idle {
                 select! {
                     biased;
@@ -190,11 +194,11 @@ impl PublishRouter {
         let mut sources = Vec::new();
         for topic in self.broker.topics() {
             if let Some(from_ms) = routes.owed_from_ms(topic.name().as_str()) {
-                let numbers = topic.first_since(from_ms).await..topic.end();
+                let numbers = topic.positions().first_since(from_ms).await..topic.messages().end();
                 sources.push((topic, numbers));
             }
         }
-        self.mesh.set_unrouted(unrouted_in(&sources), None);
+        self.mesh.policies().set_unrouted(unrouted_in(&sources), None);
         CatchUp { routes, sources }
     }
 
@@ -219,9 +223,9 @@ impl PublishRouter {
         }
 
         sources.retain(|(topic, numbers)| !numbers.is_empty() && !topic.is_closed());
-        self.mesh.set_unrouted(unrouted_in(&sources), obstacle);
+        self.mesh.policies().set_unrouted(unrouted_in(&sources), obstacle);
         if sources.is_empty() {
-            self.mesh.finish_late_routes(&routes);
+            self.mesh.policies().finish_late_routes(&routes);
             return None;
         }
         Some(CatchUp { routes, sources })
@@ -234,7 +238,7 @@ impl PublishRouter {
         numbers: &mut Range<u64>,
         routes: &LateRoutes,
     ) -> Result<usize, Refused> {
-        let page = topic.browse(numbers.start, PAGE_MESSAGES, PAGE_BYTES).await;
+        let page = topic.messages().browse(numbers.start, PAGE_MESSAGES, PAGE_BYTES).await;
         let page = page.map_err(|error| Refused::Failed(error.to_string().into()))?;
         let cancelled = topic.cancelled();
         let in_range = page
@@ -261,7 +265,7 @@ impl PublishRouter {
             let messages = Vec::from_iter(alike.iter().map(|(sequence, it)| {
                 (
                     Content { headers: it.headers, body: it.body },
-                    Duration::from_millis(topic.delay_left(*sequence)),
+                    Duration::from_millis(topic.messages().delay_left(*sequence)),
                 )
             }));
             let marks =
@@ -273,7 +277,8 @@ impl PublishRouter {
                 let (count, routed) = self.copy_missed(topic.name(), messages, before).await?;
                 copies += count;
                 // A new node has stored them only because it did not know of `store=off` either.
-                let is_front = topic.published_between(topic.waiting_from(), stored[0].0) == 0;
+                let is_front =
+                    topic.messages().published_between(topic.unclaimed().waiting_from(), stored[0].0) == 0;
                 if let Some((last, _)) = stored[..routed].last().filter(|_| is_front && !self.stores(topic)) {
                     topic.make_history_of(&RangeSet::from_iter([(0, last + 1)]));
                     self.late.note_kept(topic.name());
@@ -335,7 +340,7 @@ impl PublishRouter {
                 {
                     return self.late.note_failure(&oldest.source, &why);
                 }
-            } else if oldest.stored_at.elapsed() < RECENT_FOR || self.mesh.has_late_routes() {
+            } else if oldest.stored_at.elapsed() < RECENT_FOR || self.mesh.policies().has_late_routes() {
                 return;
             }
 
@@ -353,11 +358,11 @@ impl PublishRouter {
             self.flush().await;
         }
         for topic in names.iter().filter_map(|name| self.broker.topic(name.as_str())) {
-            let end = topic.end();
-            let mut next = topic.unseen_from();
+            let end = topic.messages().end();
+            let mut next = topic.messages().unseen_from();
             while next < end
                 && !self.stores(&topic)
-                && let Ok(page) = topic.browse(next, PAGE_MESSAGES, PAGE_BYTES).await
+                && let Ok(page) = topic.messages().browse(next, PAGE_MESSAGES, PAGE_BYTES).await
             {
                 let is_kept =
                     |frame| MessageView::parse_frame(frame).is_some_and(|it| it.headers.get(KEPT).is_some());

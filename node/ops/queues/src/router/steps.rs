@@ -103,7 +103,7 @@ impl PublishRouter {
         let published = self.responses(&homed, sent).await?;
 
         in_line.wait_for(Progress::StagedHere).await?;
-        self.broker.wait_to_publish().await;
+        self.broker.intake().wait_to_publish().await;
         let mut pending = Pending { published, ..Pending::default() };
         let context = context();
         local.iter().try_for_each(|part| self.store_part(part, messages, context, &mut pending))?;

@@ -73,7 +73,10 @@ impl EventLog {
     /// The name of the node with this id, or of this node. One that is no member is named as in the log.
     pub fn name(&self, id: Option<NodeId>) -> String {
         let id = id.unwrap_or(self.mesh.node_id());
-        self.mesh.view().member(id).map_or_else(|| self.mesh.label(id), |member| self.name_of(member))
+        self.mesh
+            .view()
+            .member(id)
+            .map_or_else(|| self.mesh.members().label(id), |member| self.name_of(member))
     }
 
     /// Record an event, unless it is about the events topic. It happened now if it has no time.
@@ -121,7 +124,7 @@ impl EventLog {
     /// Whether a user had a topic of this name before it was reserved.
     async fn has_foreign_messages(&self) -> bool {
         let Some(topic) = self.broker.topic(EVENTS) else { return false };
-        let first = topic.browse(0, 1, PAGE.1).await;
+        let first = topic.messages().browse(0, 1, PAGE.1).await;
         first.is_ok_and(|first| first.messages.iter().any(|(_, frame)| parse(frame).is_none()))
     }
 
@@ -189,7 +192,7 @@ async fn read(
     trim: impl Fn(Vec<Event>) -> Vec<Event>,
 ) -> io::Result<(u64, Vec<Event>)> {
     loop {
-        let page = topic.browse(next, PAGE.0, PAGE.1).await?;
+        let page = topic.messages().browse(next, PAGE.0, PAGE.1).await?;
         if page.messages.is_empty() {
             return Ok((next, events));
         }

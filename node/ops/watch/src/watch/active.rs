@@ -120,7 +120,7 @@ impl Watch {
             events += if is_events { unfinished } else { 0 };
             if is_own && topic.is_replicated() {
                 copied += if is_events { 0 } else { unfinished };
-                backlog += topic.backlog_count();
+                backlog += topic.replication().backlog_count();
             }
             own.extend(is_own.then_some((&**topic, tally)));
         }

@@ -143,7 +143,7 @@ impl Watch {
             let batch = self.with_buffers(|table, now| table.batch(after, is_for_collector, now));
             let Some((rows, last)) = batch else { continue };
             let body = serde_json::to_vec(&rows).unwrap_or_default();
-            let answers = self.mesh.post(peers.clone(), (PATH, &body), NORMAL).await;
+            let answers = self.mesh.questions().post(peers.clone(), (PATH, &body), NORMAL).await;
             let served = peers.into_iter().filter(|peer| matches!(answers.get(&peer.id), Some(Ok((200, _)))));
             sent.extend(served.map(|peer| (peer, last)));
         }

@@ -16,7 +16,7 @@ pub(super) struct Clones(BTreeSet<String>);
 
 impl Clones {
     pub(super) fn update(&mut self, watch: &Watch) {
-        for Namesake { node, host, address, .. } in watch.mesh.take_namesakes() {
+        for Namesake { node, host, address, .. } in watch.mesh.members().take_namesakes() {
             let (name, me) = (watch.events.name(None), watch.mesh.node_id());
             let text = if node != me {
                 format!(

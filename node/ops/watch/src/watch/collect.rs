@@ -74,19 +74,24 @@ impl Watch {
 
     pub(super) fn host(&self) -> HostFigures {
         let (journal, rates) = (self.broker.journal_stats(), Arc::clone(&self.rates.lock()));
-        let (ailment, is_stalled) = (self.broker.health().err(), self.broker.commits().stalled().is_some());
+        let (ailment, is_stalled) =
+            (self.broker.intake().health().err(), self.broker.commits().stalled().is_some());
         let standing = self.broker.standing();
         let has_policy = |wanted: PolicyTrait| {
             bruit_cluster::policies::of(&self.mesh.view(), &self.config.policies)
                 .any(|policy| !policy.is_default() && wanted.is_of(&policy.key))
         };
-        let full = self.broker.full_channels().into_iter();
+        let full = self.broker.intake().full_channels().into_iter();
         let unsure_ms = standing.unsure_for(self.broker.clock().now());
         let charted_ms = Some(self.charts.lock().whole_ms(self.now_ms()));
         HostFigures {
             unsure_ms: unsure_ms.filter(|_| has_policy(PolicyTrait::WaitsForTrust)),
             held_by_clock_ms: standing.clock_ahead.filter(|_| has_policy(PolicyTrait::GoesByClock)),
-            stuck_routes: self.mesh.stuck_routes().map(|(waited, why)| (waited.as_millis() as u64, why)),
+            stuck_routes: self
+                .mesh
+                .policies()
+                .stuck_routes()
+                .map(|(waited, why)| (waited.as_millis() as u64, why)),
             unreachable: self.unreachable(),
             uptime_s: self.started.elapsed().as_secs(),
             charted_ms,
@@ -100,22 +105,26 @@ impl Watch {
             placement: Some(self.replication.placement()),
             paused_pushes: self.pushes.paused(),
             failing_pushes: self.pushes.failing(),
-            limits: (self.mesh.limits_reached().into_iter().map(LimitReached::of))
-                .chain(self.mesh.full_for().map(LimitReached::of_members))
+            limits: (self.mesh.transport().limits_reached().into_iter().map(LimitReached::of))
+                .chain(self.mesh.departures().full_for().map(LimitReached::of_members))
                 .collect(),
-            is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
+            is_seeking: !self.mesh.members().has_settled() && self.mesh.members().is_alone(),
             waiting: self.replication.waiting().map(|(lasted, says)| (millis(lasted), says)),
             obstacle: self.obstacle(),
-            wrong_address: self.mesh.wrong_address().map(|(lasted, says)| (millis(lasted), says)),
-            refusal_to_join: self.mesh.refusal_to_join(),
-            foreign_sender: self.mesh.foreign_sender().map(|host| host.to_string()),
-            probation: self.mesh.probation().map(|(lasted, says)| (lasted.as_millis() as u64, says)),
+            wrong_address: self.mesh.members().wrong_address().map(|(lasted, says)| (millis(lasted), says)),
+            refusal_to_join: self.mesh.members().refusal_to_join(),
+            foreign_sender: self.mesh.members().foreign_sender().map(|host| host.to_string()),
+            probation: self
+                .mesh
+                .members()
+                .probation()
+                .map(|(lasted, says)| (lasted.as_millis() as u64, says)),
             guards: Some(self.guards()),
             admission: self.admission_report(),
             secrets: self.secrets_report(),
             tight_quotas: self.broker.quotas().into_iter().filter(|it| it.is_nearly_full()).collect(),
             nsqd_backlog: self.nsqd_backlog.lock().clone(),
-            tight_keys: self.broker.tight_keys(),
+            tight_keys: self.broker.dedupe().tight(),
             full_channels: full
                 .map(|(topic, channel, lasted)| {
                     (topic.to_string(), channel.to_string(), lasted.as_millis() as u64)
@@ -278,7 +287,7 @@ impl Watch {
                 topic.channels().iter().flat_map(|channel| self.consumers(topic.name().as_str(), channel)),
             );
         }
-        rows.extend(self.broker.producers().iter().map(|client| self.client(client, "", "")));
+        rows.extend(self.broker.connections().producers().iter().map(|client| self.client(client, "", "")));
         rows.extend(self.callers.rows(None));
         rows.retain(|client| team.is_none_or(|team| team.has_client(client)));
         rows.sort_by_key(|client| Reverse(client.in_flight));

@@ -40,7 +40,7 @@ impl Watch {
     }
 
     async fn unlist_the_finished(&self, view: &View, mut away: Vec<NodeId>) {
-        let overdue = BTreeSet::from_iter(self.mesh.overdue());
+        let overdue = BTreeSet::from_iter(self.mesh.departures().overdue());
         let is_given_up = |it: &Member| is_sidecar(view, it) || overdue.contains(&it.peer.id);
         let is_whole = view.members().iter().all(|it| it.is_live() || is_given_up(it));
         away.retain(|id| {
@@ -54,7 +54,7 @@ impl Watch {
             has_died
                 && is_whole
                 && is_answered_for
-                && topics.iter().all(|it| self.broker.replicates(it.as_str()))
+                && topics.iter().all(|it| self.broker.outgoing().replicates(it.as_str()))
         });
 
         // Gossip tells who serves a backlog, which saves asking all nodes for as long as that lacks a copy.
@@ -65,10 +65,10 @@ impl Watch {
         let (due, early): (Vec<_>, Vec<_>) = finished.partition(|id| overdue.contains(id));
         for id in due.into_iter().chain(self.without_uncopied(early).await) {
             let host = view.member(id).and_then(|it| it.about.as_ref()).map_or("", |about| &about.hostname);
-            let label = self.mesh.label(id);
+            let label = self.mesh.members().label(id);
             let time = span(view.forget_after(id).as_millis() as u64);
             // One that has come back meanwhile is left alone.
-            self.mesh.unlist(id, host);
+            self.mesh.departures().unlist(id, host);
             if overdue.contains(&id) {
                 let text = format!(
                     "{label} has been away for {time}, its --forget-after, and is no longer a member"
@@ -98,7 +98,7 @@ impl Watch {
         if away.is_empty() {
             return away;
         }
-        let answers = self.mesh.request(asked, &QueuesRequest::Backlog, NORMAL).await;
+        let answers = self.mesh.questions().request(asked, &QueuesRequest::Backlog, NORMAL).await;
         if !answers.missing.is_empty() {
             return Vec::new();
         }
@@ -122,7 +122,7 @@ impl Watch {
             return dead;
         }
         let wanted = ReportQuery { sums: true, ..ReportQuery::default() };
-        let answers = self.mesh.request(Who::All, &wanted, NORMAL).await;
+        let answers = self.mesh.questions().request(Who::All, &wanted, NORMAL).await;
         if !answers.missing.is_empty() {
             return Vec::new();
         }

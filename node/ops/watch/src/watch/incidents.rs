@@ -130,9 +130,9 @@ impl Watch {
     pub fn dismiss(&self, node: &str) -> u64 {
         let is_this_node = node == self.mesh.node_id().to_string() || node == self.events.name(None);
         // More messages can turn up in a bad block whose finding was dismissed before.
-        let gives_up = is_this_node && self.broker.unreadable_messages() > 0;
+        let gives_up = is_this_node && self.broker.repairs().unreadable_messages() > 0;
         if is_this_node {
-            self.broker.give_up_unreadable();
+            self.broker.repairs().give_up_unreadable();
         }
         let ended = self.end_incidents(|event| {
             let what = match Class::of(&event.finding) {
@@ -215,7 +215,7 @@ impl Watch {
             });
         }
         let is_damaged = self.incidents.lock().open().any(|event| event.finding == DAMAGED);
-        self.broker.note_open_damage(is_damaged);
+        self.broker.repairs().note_open_damage(is_damaged);
         self.record_evictions(&host);
     }
 

@@ -43,18 +43,18 @@ impl Watch {
         // The event about a lapse would keep it up.
         let at_risk = if is_exempt { 0 } else { copies.at_risk.saturating_sub(events) };
         // A node that is meant to be alone has not even one copy of these.
-        let unreadable = self.broker.unreadable_messages();
+        let unreadable = self.broker.repairs().unreadable_messages();
         let at_risk = at_risk.max(unreadable);
         let in_one_zone = if at_risk == 0 && is_in_one_zone(&view, copies) { copied } else { 0 };
 
         let is_orphan = |owner| !view.serves_itself(owner) && view.failover_nodes(owner).next().is_none();
         let idle = copies.owners.iter().filter(|owner| !owner.handed_out && is_orphan(owner.node));
-        let unserved = idle.filter(|_| !self.mesh.has_left()).filter_map(|owner| {
+        let unserved = idle.filter(|_| !self.mesh.members().has_left()).filter_map(|owner| {
             let lapse = lapse(Kind::Unserved(owner.node), owner.messages)?;
             Some(Unserved { owner: owner.node.to_string(), host: self.events.name(Some(owner.node)), lapse })
         });
         let unserved = unserved.collect();
-        let owners = self.broker.replica_owners().into_iter().map(NodeId::new);
+        let owners = self.broker.replicas().owners().into_iter().map(NodeId::new);
 
         let mut incidents = self.incidents.lock().findings(self.now_ms());
         for damage in incidents.iter_mut().filter(|it| it.kind == DAMAGED && unreadable > 0) {
@@ -80,7 +80,7 @@ impl Watch {
     /// Whether this node was drained and has left.
     pub(crate) fn has_retired(&self, view: &View) -> bool {
         let about = view.member(view.me()).and_then(|me| me.about.as_ref());
-        self.mesh.has_left() && about.is_some_and(|about| about.draining)
+        self.mesh.members().has_left() && about.is_some_and(|about| about.draining)
     }
 }
 

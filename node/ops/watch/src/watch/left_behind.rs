@@ -115,8 +115,9 @@ impl Watch {
 
     /// Take each open case one step further, if this node is the one to do that.
     pub(super) async fn search_for_left_behind(&self) {
-        let is_seeker = seeker(&self.mesh.view()) == Some(self.mesh.node_id()) && !self.mesh.has_left();
-        let open = if is_seeker { self.mesh.left_behind() } else { BTreeMap::new() };
+        let is_seeker =
+            seeker(&self.mesh.view()) == Some(self.mesh.node_id()) && !self.mesh.members().has_left();
+        let open = if is_seeker { self.mesh.departures().left_behind() } else { BTreeMap::new() };
         self.cases.lock().retain(|leaver, _| open.contains_key(leaver));
 
         for (leaver, left) in open {
@@ -128,7 +129,7 @@ impl Watch {
             }
 
             if self.follow_case(&leaver, &mut case).await {
-                self.mesh.settle_left_behind(leaver);
+                self.mesh.departures().settle_left_behind(leaver);
                 self.cases.lock().remove(&leaver);
                 *self.active.lock() = None;
             } else if !self.is_running(&leaver) {
@@ -174,7 +175,7 @@ impl Watch {
 
         let is_forgotten = |node: NodeId| {
             view.member(node).is_none()
-                && (self.mesh.was_written_off(node) || self.started.elapsed() >= MEMBERS_KNOWN)
+                && (self.mesh.departures().was_written_off(node) || self.started.elapsed() >= MEMBERS_KNOWN)
         };
         let is_lost = case.disks(leaver).all(is_forgotten)
             && (case.is_searched || case.missing == 0)

@@ -94,7 +94,7 @@ impl Watch {
         next.copied_per_s += if topic.is_replicated() { published } else { 0.0 };
         let depth = topic.stats().depth;
         noted.push((topic.number(), Measure::Waiting, depth as f64));
-        next.find_oldest(old, topic, None, (depth > 0).then(|| topic.waiting_from())).await;
+        next.find_oldest(old, topic, None, (depth > 0).then(|| topic.unclaimed().waiting_from())).await;
         let (mut waiting, mut dead) = (depth, 0);
         for channel in topic.channels() {
             let (number, elsewhere, stats) =
@@ -148,11 +148,11 @@ impl Rates {
             return Some(*known);
         }
         if !channel.is_some_and(|channel| is_dead_letter_channel(channel.name())) {
-            return Some((sequence, topic.published_ms(sequence).await?));
+            return Some((sequence, topic.messages().published_ms(sequence).await?));
         }
         // The cheap answer is the time of the first message in a stretch of the journal. A dead letter may lie anywhere in one,
         // and the stretches differ from node to node. It seldom changes, so it is worth reading.
-        Some((sequence, topic.exact_published_ms(sequence).await?))
+        Some((sequence, topic.messages().exact_published_ms(sequence).await?))
     }
 }
 

@@ -14,7 +14,9 @@ impl Watch {
             let (id, row) = (member.peer.id, NodeRow::of(member));
             let why = match member.state {
                 _ if id == view.me() => "",
-                MemberState::Left if self.mesh.was_written_off(id) && row.draining => return None,
+                MemberState::Left if self.mesh.departures().was_written_off(id) && row.draining => {
+                    return None;
+                }
                 MemberState::Left => "has left",
                 MemberState::Down => "is down",
                 MemberState::Alive | MemberState::Suspect => "",
@@ -23,11 +25,11 @@ impl Watch {
                 let has_replica = self.is_taken_over(view, id);
                 self.topics_of(view, id)
                     .iter()
-                    .any(|name| !(has_replica && self.broker.replicates(name.as_str())))
+                    .any(|name| !(has_replica && self.broker.outgoing().replicates(name.as_str())))
             };
             Some(NodeRow {
                 why: why.to_owned(),
-                is_silent: self.mesh.is_silent(id),
+                is_silent: self.mesh.questions().is_silent(id),
                 is_unserved,
                 keeps_copies: keeps_copies(view, member),
                 temporary_ms: view.is_temporary(id).then(|| millis(view.forget_after(id))),
@@ -46,12 +48,12 @@ impl Watch {
 
     /// Whether a replica of an absent member, or of one that has just vanished, has said that nothing is left.
     pub(super) fn are_copies_finished(&self, view: &View, owner: NodeId) -> bool {
-        self.last_life(view, owner).is_some_and(|life| self.mesh.are_copies_finished(&life))
+        self.last_life(view, owner).is_some_and(|life| self.mesh.notes().are_copies_finished(&life))
     }
 
     /// Whether such a member has said as it stopped that it had no unfinished messages.
     pub(super) fn has_left_nothing(&self, view: &View, owner: NodeId) -> bool {
-        self.last_life(view, owner).is_some_and(|life| self.mesh.has_left_nothing(&life))
+        self.last_life(view, owner).is_some_and(|life| self.mesh.departures().has_left_nothing(&life))
     }
 
     fn last_life(&self, view: &View, id: NodeId) -> Option<Peer> {
@@ -61,17 +63,24 @@ impl Watch {
     /// Tell the mesh if this node stops without unfinished messages. Its replica may be about to go too, and could not say it.
     pub fn note_stop(&self) {
         let topics = Vec::from_iter(self.broker.topics().filter(|it| self.is_promised(it.name().as_str())));
-        let is_empty =
-            topics.iter().all(|topic| topic.unfinished() == 0) && self.broker.unreadable_messages() == 0;
-        if is_empty && !topics.is_empty() && !self.mesh.is_alone() && !self.mesh.has_left() {
-            self.mesh.note_left_nothing();
+        let is_empty = topics.iter().all(|topic| topic.unfinished() == 0)
+            && self.broker.repairs().unreadable_messages() == 0;
+        if is_empty
+            && !topics.is_empty()
+            && !self.mesh.members().is_alone()
+            && !self.mesh.members().has_left()
+        {
+            self.mesh.departures().note_left_nothing();
         }
     }
 
     /// The live members that this node cannot reach, if there are any.
     pub(super) fn unreachable(&self) -> Option<Unreachable> {
         let view = self.mesh.view();
-        let all = view.members().iter().filter_map(|it| Some((it, self.mesh.unreachable_for(it.peer.id)?)));
+        let all = view
+            .members()
+            .iter()
+            .filter_map(|it| Some((it, self.mesh.transport().unreachable_for(it.peer.id)?)));
         let all = Vec::from_iter(all);
         let (member, lasted) = all.iter().max_by_key(|(_, lasted)| *lasted)?;
         Some(Unreachable {
@@ -84,7 +93,11 @@ impl Watch {
 
     /// Why this node is alone. Once it has joined, that is news only if the network may be at fault.
     pub(super) fn obstacle(&self) -> Option<(u64, String)> {
-        let obstacle = self.mesh.obstacle().filter(|it| it.blames_network || !self.mesh.has_settled())?;
+        let obstacle = self
+            .mesh
+            .members()
+            .obstacle()
+            .filter(|it| it.blames_network || !self.mesh.members().has_settled())?;
         Some((millis(obstacle.since.elapsed()), obstacle.says))
     }
 

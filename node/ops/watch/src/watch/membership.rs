@@ -38,7 +38,7 @@ struct Delegated {
 
 impl Membership {
     pub(super) fn update(&mut self, watch: &Watch, view: &View) {
-        if watch.mesh.has_left() {
+        if watch.mesh.members().has_left() {
             return self.members.clear();
         }
         // A single node on which nothing has ever happened needs no events topic.
@@ -90,16 +90,16 @@ impl Membership {
             watch.events.record(Event { subject: owner.to_string(), messages, ..event });
         };
         let mut before = mem::take(&mut self.serving);
-        let owners = watch.broker.replica_owners();
+        let owners = watch.broker.replicas().owners();
         self.retired.retain(|id, _| owners.contains(&id.bits()));
         for owner in owners.into_iter().map(NodeId::new) {
             if view.failover_nodes(owner).next().is_none_or(|first| first.peer.id != view.me()) {
                 continue;
             }
             let host = before.remove(&owner).unwrap_or_else(|| {
-                let keys = watch.broker.replicas_of(owner.bits());
+                let keys = watch.broker.replicas().keys_of(owner.bits());
                 let keys = keys.filter(|key| !watch.broker.is_reserved(key.name().as_str()));
-                let unread = keys.map(|key| watch.broker.replica_unfinished(&key)).sum();
+                let unread = keys.map(|key| watch.broker.replicas().unfinished(&key)).sum();
                 if unread == 0 {
                     return None;
                 }
@@ -140,9 +140,9 @@ enum Departure {
 }
 
 fn departure(watch: &Watch, member: &Member) -> Departure {
-    if watch.mesh.has_retired(&member.peer) {
+    if watch.mesh.departures().has_retired(&member.peer) {
         Departure::Retired
-    } else if watch.mesh.was_written_off(member.peer.id) {
+    } else if watch.mesh.departures().was_written_off(member.peer.id) {
         Departure::WrittenOff
     } else {
         Departure::Unannounced

@@ -141,7 +141,8 @@ impl Watch {
         let owners = Vec::from_iter(active.copies.owners.iter().filter(|owner| owner.messages > 0).cloned());
         let served: u64 = owners.iter().filter(|owner| owner.handed_out).map(|owner| owner.messages).sum();
         let promised = topics.iter().map(|row| &row.topic).filter(|name| self.is_promised(name));
-        let newest = promised.filter_map(|name| Some((name.clone(), self.broker.newest_numbers(name)?)));
+        let newest =
+            promised.filter_map(|name| Some((name.clone(), self.broker.repairs().newest_numbers(name)?)));
         QueueReport {
             started_ms: self.started_ms,
             newest: newest.collect(),
@@ -161,16 +162,19 @@ impl Watch {
     /// The owners whose copies here have unfinished messages: of `only` one topic, or of any if the owner is absent.
     pub(super) fn owners_with_backlog(&self, only: Option<&String>) -> impl Iterator<Item = NodeId> {
         let (view, only) = (self.mesh.view(), only.map(|topic| TopicName::new(topic).ok()));
-        self.broker.replica_owners().into_iter().map(NodeId::new).filter(move |owner| {
+        self.broker.replicas().owners().into_iter().map(NodeId::new).filter(move |owner| {
             let has_backlog = |key: TopicKey| {
-                !self.broker.is_replica_hidden(&key) && self.broker.replica_unfinished(&key) > 0
+                !self.broker.replicas().is_hidden(&key) && self.broker.replicas().unfinished(&key) > 0
             };
             match &only {
                 Some(topic) => topic
                     .as_ref()
                     .and_then(|topic| TopicKey::replica(owner.bits(), topic))
                     .is_some_and(has_backlog),
-                None => !view.serves_itself(*owner) && self.broker.replicas_of(owner.bits()).any(has_backlog),
+                None => {
+                    !view.serves_itself(*owner)
+                        && self.broker.replicas().keys_of(owner.bits()).any(has_backlog)
+                }
             }
         })
     }
@@ -203,7 +207,7 @@ impl Watch {
         let ids = neighbours(&self.mesh.view());
         let due = self.due_neighbours(&ids);
         let sent_ms = self.now_ms();
-        let answers = self.mesh.request(Who::Only(&due), &QueuesRequest::Backlog, NORMAL).await;
+        let answers = self.mesh.questions().request(Who::Only(&due), &QueuesRequest::Backlog, NORMAL).await;
         let (view, now_ms) = (self.mesh.view(), self.now_ms());
         self.note_vanished(&view);
         self.chart_neighbours(&view, &ids, &answers.nodes);
@@ -251,7 +255,7 @@ impl Watch {
     /// Whether a process may have ended. If it reports all the same, the node that asks goes by that.
     pub(super) fn has_ended(&self, view: &View, (node, generation): Life) -> bool {
         let runs = |it: &Member| it.state == MemberState::Alive && it.peer.generation == generation;
-        !view.member(node).is_some_and(runs) || self.mesh.is_silent(node)
+        !view.member(node).is_some_and(runs) || self.mesh.questions().is_silent(node)
     }
 
     /// Take out of a neighbour's last report what is known to be safe. It is judged only when the neighbour is forgotten, and by

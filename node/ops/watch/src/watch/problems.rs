@@ -104,7 +104,7 @@ impl Watch {
             if id == view.me() {
                 node.figures = HostFigures { now_ms, ..self.host() };
                 // A drain refuses publishes on purpose, and must not page anybody.
-                node.figures.refusing.take_if(|_| self.broker.is_draining());
+                node.figures.refusing.take_if(|_| self.broker.intake().is_draining());
                 (node.copies, node.lapses) = (active.copies.clone(), Some(active.lapses.clone()));
             } else if node.is_absent() {
                 node.lost = stranded.iter().find(|(gone, ..)| *gone == id).map_or(0, |(.., held)| *held);

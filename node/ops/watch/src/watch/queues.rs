@@ -81,7 +81,7 @@ impl Watch {
 
     /// The topics of absent owners for which this node answers.
     pub fn taken_over(&self) -> impl Iterator<Item = Arc<Topic>> {
-        self.broker.failover_topics().filter(|topic| self.replication.answers_for(topic))
+        self.broker.failovers().topics().filter(|topic| self.replication.answers_for(topic))
     }
 
     /// The row of a topic with `channels`. Counts are current; rates and ages are from the last measurement.
@@ -114,7 +114,7 @@ impl Watch {
             return row;
         }
         let age = |(_, published)| self.age(published);
-        let oldest = (row.depth > 0).then(|| topic.waiting_from());
+        let oldest = (row.depth > 0).then(|| topic.unclaimed().waiting_from());
         row.oldest_ms = rates.published(topic, None, oldest).await.map(age);
         for (row, channel) in row.channels.iter_mut().zip(channels) {
             let oldest = channel.oldest().filter(|_| row.depth + row.in_flight > 0);

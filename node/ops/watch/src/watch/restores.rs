@@ -59,9 +59,10 @@ impl Sighting {
 impl Watch {
     /// The numbers of this node's earlier processes that it neither has, nor knows to be finished or deleted.
     pub(super) fn unaccounted(&self, topic: &str) -> Vec<(u64, u64)> {
-        let deleted = topic.parse().map(|topic| self.mesh.removed(&Name::topic(topic))).unwrap_or_default();
+        let deleted =
+            topic.parse().map(|topic| self.mesh.names().removed(&Name::topic(topic))).unwrap_or_default();
         let first = deleted.iter().last().map_or(0, |(_, end)| end);
-        self.broker.unknown_of_earlier_lives(topic).within(first, u64::MAX).collect()
+        self.broker.repairs().unknown_of_earlier_lives(topic).within(first, u64::MAX).collect()
     }
 
     /// Have a node account for the last `report` of a process that may have ended.
@@ -97,8 +98,11 @@ impl Watch {
     async fn review_return(&self, id: NodeId) {
         let next = || self.restores.lock().get(&id).and_then(|case| case.sightings.first().cloned());
         while let Some(sighting) = next() {
-            let mut answers =
-                self.mesh.request(Who::Only(&[id]), &QueuesRequest::Topic(&sighting.topic), NORMAL).await;
+            let mut answers = self
+                .mesh
+                .questions()
+                .request(Who::Only(&[id]), &QueuesRequest::Topic(&sighting.topic), NORMAL)
+                .await;
             let Some(At { at, value: report }) = answers.nodes.pop() else { return };
 
             if sighting.is_lacking(&report) && !self.mesh.view().was_deleted(&sighting.topic) {

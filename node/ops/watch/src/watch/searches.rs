@@ -26,8 +26,9 @@ impl Watch {
         let each = rows.iter().filter(|row| row.copied && self.is_promised(&row.topic)).filter_map(|row| {
             let topic = self.broker.topic(&row.topic)?;
             // Finished messages do little harm here, since replicas know of most that they are.
-            let is_costly = topic.rest_after_listing() > OFTEN;
-            let numbers = if is_costly { topic.stored(u64::MAX) } else { topic.backlog() };
+            let is_costly = topic.replication().rest_after_listing() > OFTEN;
+            let numbers =
+                if is_costly { topic.positions().stored(u64::MAX) } else { topic.replication().backlog() };
             let unread = Unread { messages: row.unfinished(), numbers: covering(&numbers, UNREAD_MAX) };
             Some((row.topic.clone(), unread))
         });
@@ -38,9 +39,9 @@ impl Watch {
     pub(super) fn lacking_in_copies(&self, topic: &str) -> BTreeMap<NodeId, Ranges> {
         let Ok(topic) = TopicName::new(topic) else { return BTreeMap::new() };
         let view = self.mesh.view();
-        let owners = self.broker.replica_owners().into_iter().map(NodeId::new);
+        let owners = self.broker.replicas().owners().into_iter().map(NodeId::new);
         let each = owners.filter(|owner| !view.serves_itself(*owner)).filter_map(|owner| {
-            let lacking = self.broker.replica_lacking(&TopicKey::replica(owner.bits(), &topic)?)?;
+            let lacking = self.broker.replicas().lacking(&TopicKey::replica(owner.bits(), &topic)?)?;
             Some((owner, covering(&lacking, LACKING_MAX)))
         });
         each.collect()
@@ -66,7 +67,8 @@ impl Watch {
         let mut open = self.not_found(search, &view);
         open.retain(|_, rest| rest.messages > 0);
         for topic in open.keys() {
-            let answers = self.mesh.request(Who::Only(&asked), &QueuesRequest::Topic(topic), NORMAL).await;
+            let answers =
+                self.mesh.questions().request(Who::Only(&asked), &QueuesRequest::Topic(topic), NORMAL).await;
             // A silent node would cost its timeout for each topic.
             asked.retain(|id| answers.missing.iter().all(|missing| missing.at.node != *id));
 

@@ -26,7 +26,7 @@ impl Watch {
     /// The certificates that this node shows to clients and to other nodes, as far as they come from files.
     pub fn certificates(&self) -> Vec<CertificateStatus> {
         let for_clients = self.secrets.get().and_then(|it| it.acceptor.as_ref()).map(|it| it.status());
-        for_clients.into_iter().chain(self.mesh.certificate_status()).collect()
+        for_clients.into_iter().chain(self.mesh.keys().certificate_status()).collect()
     }
 
     fn auth(&self) -> Option<&Auth> {
@@ -34,7 +34,7 @@ impl Watch {
     }
 
     pub(super) fn secrets_report(&self) -> SecretsReport {
-        let TrustDigests { signers, trusted } = self.mesh.trust_digests();
+        let TrustDigests { signers, trusted } = self.mesh.keys().trust_digests();
         let mut report = SecretsReport { signers, trusted, ..SecretsReport::default() };
         // The reasons stay in the log: a parser's error may quote a token.
         if let Some(tokens) = self.auth().and_then(Auth::tokens_status) {
@@ -64,8 +64,8 @@ impl Watch {
     /// gets one that is too short to confirm any.
     fn fingerprints(&self, tokens: &TokensStatus) -> Vec<String> {
         let hex = bruit_gossip::hex::encode;
-        let Some(secrets) = self.mesh.secrets() else {
-            return Vec::from_iter((!self.mesh.is_alone()).then(|| hex(&tokens.digest[..2])));
+        let Some(secrets) = self.mesh.keys().secrets() else {
+            return Vec::from_iter((!self.mesh.members().is_alone()).then(|| hex(&tokens.digest[..2])));
         };
         let purpose = format!("tokens: {}", hex(&tokens.digest));
         let keyed = secrets.iter().map(|secret| secret.derive(&self.config.mesh.cluster_name, &purpose));

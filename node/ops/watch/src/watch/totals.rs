@@ -26,7 +26,7 @@ impl Watch {
             waiting,
             in_flight,
             deferred,
-            connections: self.broker.connections() as u64,
+            connections: self.broker.connections().count() as u64,
             change_per_s,
             published: self.series_of(0, Measure::Published, wanted),
             finished: self.series_of(0, Measure::Finished, wanted),

@@ -80,13 +80,13 @@ impl Watch {
             );
             room -= topics.len();
         }
-        self.mesh.note_left_behind(by_owner).await;
+        self.mesh.departures().note_left_behind(by_owner).await;
     }
 
     fn left_of_topic(&self, owner: NodeId, name: &TopicName, messages: u64) -> Option<LeftTopic> {
         let backlog = match owner == self.mesh.node_id() {
-            true => self.broker.topic(name.as_str())?.backlog(),
-            false => self.broker.replica_backlog(&TopicKey::replica(owner.bits(), name)?),
+            true => self.broker.topic(name.as_str())?.replication().backlog(),
+            false => self.broker.replicas().backlog(&TopicKey::replica(owner.bits(), name)?),
         };
         Some(LeftTopic { name: name.clone(), messages, numbers: covering(&backlog, LeftBehind::RANGES_MAX) })
     }

@@ -93,11 +93,12 @@ impl Watch {
     /// Open a case for each member that is no longer in `view`.
     pub(super) fn note_vanished(&self, view: &Arc<View>) {
         let before = self.vanished.lock().view.replace(Arc::clone(view));
-        let Some(before) = before.filter(|_| !self.mesh.has_left()) else { return };
+        let Some(before) = before.filter(|_| !self.mesh.members().has_left()) else { return };
         for member in before.members().iter().filter(|member| view.member(member.peer.id).is_none()) {
             let id = member.peer.id;
-            let is_forgotten = self.mesh.was_written_off(id) && !self.mesh.was_unlisted(id);
-            if self.mesh.has_retired(&member.peer) {
+            let is_forgotten =
+                self.mesh.departures().was_written_off(id) && !self.mesh.departures().was_unlisted(id);
+            if self.mesh.departures().has_retired(&member.peer) {
                 continue;
             }
             let heir = view.members().iter().find(|other| other.peer.gossip == member.peer.gossip);
@@ -121,7 +122,9 @@ impl Watch {
                 has_stopped: member.state == MemberState::Left
                     || (member.is_live() && before.is_stopping(id)),
                 had_topics: !topics.is_empty(),
-                had_uncopied_topics: topics.iter().any(|name| !self.broker.replicates(name.as_str())),
+                had_uncopied_topics: topics
+                    .iter()
+                    .any(|name| !self.broker.outgoing().replicates(name.as_str())),
                 opened: now,
                 due: now + TURN * turn,
             };
@@ -190,13 +193,13 @@ impl Watch {
     /// Find out what has become of a member's messages, and record what is lost. Return false to try again later.
     async fn account_for(&self, id: NodeId, case: &Case) -> bool {
         // The news of its retirement may have come after that of its going.
-        if self.mesh.has_retired(&case.peer) {
+        if self.mesh.departures().has_retired(&case.peer) {
             return true;
         }
 
         // So may the news that it has left nothing.
         let (view, mut case) = (self.mesh.view(), case.clone());
-        if self.mesh.has_left_nothing(&case.peer) {
+        if self.mesh.departures().has_left_nothing(&case.peer) {
             (case.had_topics, case.had_uncopied_topics) = (false, false);
         }
         let case = &case;
@@ -208,7 +211,7 @@ impl Watch {
         }
 
         let wanted = ReportQuery { sums: true, fresh: true, ..ReportQuery::default() };
-        let answers = self.mesh.request(Who::All, &wanted, NORMAL).await;
+        let answers = self.mesh.questions().request(Who::All, &wanted, NORMAL).await;
         let keeps = |report: &NodeReport| report.lapses.as_ref().is_none_or(|it| it.kept.contains(&id));
         let keepers = answers.nodes.iter().filter(|it| keeps(&it.value)).map(|it| it.at.node);
         let mut replicas = BTreeSet::from_iter(keepers);
@@ -220,7 +223,7 @@ impl Watch {
         let is_recorded = |owner: NodeId| {
             let mut incidents = lapses().flat_map(|lapses| &lapses.incidents);
             // What a stop has left behind is counted there, except for the topics that are not replicated.
-            let is_left_behind = self.mesh.left_behind().keys().any(|it| it.owner == owner);
+            let is_left_behind = self.mesh.departures().left_behind().keys().any(|it| it.owner == owner);
             (is_left_behind && !(owner == id && case.had_uncopied_topics))
                 || incidents.any(|it| {
                     it.dismissible

@@ -11,7 +11,7 @@ use crate::http::call::Call;
 
 /// `GET /ping`: `OK`, or 500 with the last disk error until a write succeeds again.
 pub(crate) async fn ping(Call { state, .. }: Call) -> Response {
-    match state.broker.health() {
+    match state.broker.intake().health() {
         Ok(()) => reply::bare_text(StatusCode::OK, "OK"),
         Err(error) => reply::bare_text(StatusCode::INTERNAL_SERVER_ERROR, format!("NOK - {error}")),
     }

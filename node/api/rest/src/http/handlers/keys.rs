@@ -11,13 +11,13 @@ const REQUEST_MAX: usize = 4096;
 
 /// `GET /mesh/keys`: a challenge.
 pub(crate) async fn offer(Call { state, .. }: Call) -> Answer {
-    state.mesh.keys_offer().map(|offer| reply::json(&offer)).map_err(refused)
+    state.mesh.keys().keys_offer().map(|offer| reply::json(&offer)).map_err(refused)
 }
 
 /// `POST /mesh/keys`: a sealed request, and a sealed answer.
 pub(crate) async fn change(call: Call) -> Answer {
     let body = call.body(REQUEST_MAX, &reply::BODY_TOO_BIG).await?;
-    call.state.mesh.keys_request(&body).await.map(|answer| reply::json(&answer)).map_err(refused)
+    call.state.mesh.keys().keys_request(&body).await.map(|answer| reply::json(&answer)).map_err(refused)
 }
 
 const fn refused(refusal: Refusal) -> ApiError {

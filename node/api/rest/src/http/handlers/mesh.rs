@@ -79,7 +79,8 @@ pub(crate) async fn join(Call { state, query, .. }: Call) -> Answer {
     let text = text.ok_or(ApiError::bad("MISSING_ARG_PEER"))?;
     let peer = Endpoint::parse(&text, Some(GOSSIP_PORT));
     let peer = peer.map_err(|error| ApiError::invalid(format!("{text:?} {error}")))?;
-    let addresses = state.mesh.join(peer).await.map_err(|error| ApiError::invalid(error.to_string()))?;
+    let addresses =
+        state.mesh.members().join(peer).await.map_err(|error| ApiError::invalid(error.to_string()))?;
     Ok(reply::json(&Joined { addresses }))
 }
 
@@ -87,20 +88,20 @@ pub(crate) async fn join(Call { state, query, .. }: Call) -> Answer {
 pub(crate) async fn leave(Call { state, query, .. }: Call) -> Answer {
     if !query.flag("for_good", false) {
         let _leaving = state.replication.prepare_to_leave(drain::Then::GoesOn).await;
-        state.mesh.leave(false);
+        state.mesh.members().leave(false);
         return Ok(reply::empty());
     }
 
     let _turn = state.replication.drain_turn().await;
     let (mut is_safe, if_safe) = (state.replication.handover().await.is_safe, query.flag("if_safe", false));
     let mut _leaving = None;
-    if !if_safe || (is_safe && state.broker.is_draining()) {
+    if !if_safe || (is_safe && state.broker.intake().is_draining()) {
         _leaving = state.replication.prepare_to_leave(drain::Then::GoesOn).await;
         // That may have taken long enough for a replica to go.
         is_safe = state.replication.handover().await.is_safe;
     }
     match if_safe {
-        true if !state.broker.is_draining() => {
+        true if !state.broker.intake().is_draining() => {
             let why = "this node takes publishes: its drain was cancelled, or has not begun".to_owned();
             return Err(ApiError::sentence(StatusCode::PRECONDITION_FAILED, why));
         }
@@ -109,7 +110,7 @@ pub(crate) async fn leave(Call { state, query, .. }: Call) -> Answer {
             return Err(ApiError::sentence(StatusCode::CONFLICT, why));
         }
         _ if is_safe => drain::leave(&state.env, &state.config.data_path, &state.mesh).await,
-        _ => state.mesh.leave(true),
+        _ => state.mesh.members().leave(true),
     }
     Ok(reply::empty())
 }
@@ -117,7 +118,7 @@ pub(crate) async fn leave(Call { state, query, .. }: Call) -> Answer {
 /// `POST /mesh/disconnect?client=&at=`: closes the connection of the client at an address. Its messages go to other consumers.
 pub(crate) async fn disconnect(Call { state, query, .. }: Call) -> Answer {
     let address = query.required("client")?;
-    state.broker.close_client(&address).then(reply::empty).ok_or(ApiError::absent("CLIENT_NOT_FOUND"))
+    state.broker.connections().close(&address).then(reply::empty).ok_or(ApiError::absent("CLIENT_NOT_FOUND"))
 }
 
 /// `POST /mesh/drain?cancel=&at=`: refuses new publishes, so that consumers can empty the node. With `cancel`, accepts
@@ -173,7 +174,7 @@ pub(crate) async fn forget(Call { state, query, .. }: Call) -> Answer {
     };
     let named: Vec<&Member> = view.members().iter().filter(is_named).collect();
     let gone: Vec<&Member> = named.iter().copied().filter(|member| !member.is_live()).collect();
-    let mut unlisted = if named.is_empty() { state.mesh.unlisted() } else { Vec::new() };
+    let mut unlisted = if named.is_empty() { state.mesh.departures().unlisted() } else { Vec::new() };
     unlisted.retain(|it| it.node.to_string() == text || it.host == text);
     let refusal = match (gone.len() + unlisted.len(), named.is_empty()) {
         (1, _) => None,
@@ -186,8 +187,8 @@ pub(crate) async fn forget(Call { state, query, .. }: Call) -> Answer {
     if let Some((status, why)) = refusal {
         return Ok(reply::message(status, &why));
     }
-    gone.iter().for_each(|member| state.mesh.forget(member.peer.id));
-    unlisted.iter().for_each(|it| state.mesh.give_up(it.node));
+    gone.iter().for_each(|member| state.mesh.departures().forget(member.peer.id));
+    unlisted.iter().for_each(|it| state.mesh.departures().give_up(it.node));
 
     let unlisted = unlisted.into_iter().map(|it| NodeName { node: it.node, host: it.host });
     let forgotten = gone.into_iter().map(NodeName::of).chain(unlisted).next();

@@ -74,8 +74,8 @@ mod tests {
         let node = Fixture::start().await;
         let topic = TopicName::new("t").unwrap();
         assert_eq!(node.post("/topic/create?topic=t", "").await, ok(""));
-        node.mesh.create(Name::topic(topic.clone())).await;
-        node.mesh.tombstone(topic, node.mesh.node_id()).await;
+        node.mesh.names().create(Name::topic(topic.clone())).await;
+        node.mesh.departures().tombstone(topic, node.mesh.node_id()).await;
         assert_eq!(node.post("/topic/delete?topic=t", "").await, ok(""));
         assert!(node.broker.topic("t").is_none());
         assert_eq!(node.read("/lookup?topic=t").await, ok(r#"{"channels":[],"producers":[]}"#));

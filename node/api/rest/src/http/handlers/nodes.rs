@@ -50,7 +50,7 @@ pub(crate) async fn tombstone(Call { state, query, .. }: Call) -> Answer {
     let named: Vec<NodeId> =
         owners.iter().filter(|owner| is_named(owner.about, &node)).map(|owner| owner.id).collect();
     for id in named {
-        state.mesh.tombstone(topic.clone(), id).await;
+        state.mesh.departures().tombstone(topic.clone(), id).await;
     }
     Ok(reply::empty())
 }

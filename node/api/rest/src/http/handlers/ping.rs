@@ -17,7 +17,7 @@ struct Ping {
 
 /// `GET /mesh/ping`
 pub(crate) async fn ping(call: Call) -> Response {
-    let why = call.state.broker.health().err();
+    let why = call.state.broker.intake().health().err();
     let sync_us = call.state.broker.commits().sync_time().and_then(|time| time.as_micros().try_into().ok());
     call.reply_per_node(INTERACTIVE, Ping { healthy: why.is_none(), why, sync_us }).await
 }

@@ -31,7 +31,7 @@ pub(crate) async fn ready(Call { state, query, .. }: Call) -> Response {
 /// `GET /health/safe`: whether a rollout may stop the next node. It asks all nodes and names them, so it needs the right to read.
 pub(crate) async fn safe(call: Call) -> Result<Response, ApiError> {
     let ignore_away = call.query.duration("ignore_away", Duration::ZERO..=Duration::MAX)?;
-    let mut unheard_of = call.state.mesh.unheard_of();
+    let mut unheard_of = call.state.mesh.members().unheard_of();
     unheard_of.retain(|(_, away)| ignore_away.is_none_or(|limit| *away < limit));
 
     let mut hazards = ui::hazards(&call, ignore_away).await;

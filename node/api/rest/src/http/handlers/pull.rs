@@ -123,7 +123,7 @@ pub(crate) async fn pull(call: Call) -> Answer {
 
 /// Keep the consumer of a sidecar whose application is down, so that the policy `unused` spares its channel. This creates none.
 fn stay(call: &Call, queue: &Queue) -> Answer {
-    if call.state.mesh.admit_consumer(&Name::channel(queue.topic.clone(), queue.channel.clone())) {
+    if call.state.mesh.names().admit_consumer(&Name::channel(queue.topic.clone(), queue.channel.clone())) {
         call.state.pulls.renew(queue).map_err(Error::from)?;
     }
     Ok(reply::json(&Pulled::default()))

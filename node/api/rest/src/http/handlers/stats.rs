@@ -19,7 +19,7 @@ pub(crate) async fn stats(Call { state, query, .. }: Call) -> Answer {
     let memory = query.flag("include_mem", true);
     let holds = Extension(Holds::topics(state.broker.topic_count()));
     let broker = std::sync::Arc::clone(&state.broker);
-    let unclaimed = move |topic: &str| broker.topic(topic).map_or(0, |topic| topic.unclaimed_count());
+    let unclaimed = move |topic: &str| broker.topic(topic).map_or(0, |topic| topic.unclaimed().count());
     let answer = match query.first("format").as_deref() {
         Some("json") => reply::json_bytes(in_pieces(json::render(figures, memory, unclaimed)).await),
         _ => reply::text(in_pieces(text::render(figures, memory)).await),

@@ -52,17 +52,18 @@ pub(crate) async fn usage(call: Call) -> Answer {
     };
     let is_served = |topic: &Arc<Topic>| call.state.replication.answers_for(topic);
     let mut mine = DiskUsage::default();
-    for topic in broker.topics().chain(broker.failover_topics()) {
+    for topic in broker.topics().chain(broker.failovers().topics()) {
         if is_wanted(topic.key()) && is_served(&topic) {
             mine.usage.extend(
                 topic.usage().await.into_iter().map(|usage| call.here(UsageRow::new(topic.key(), usage))),
             );
         }
     }
-    for key in broker.replica_keys() {
+    for key in broker.replicas().keys() {
         if is_wanted(&key) && !broker.topic_here(key.as_str()).as_ref().is_some_and(is_served) {
-            mine.replicas
-                .extend(broker.replica_usage(&key).await.map(|usage| call.here(UsageRow::new(&key, usage))));
+            mine.replicas.extend(
+                broker.replicas().usage(&key).await.map(|usage| call.here(UsageRow::new(&key, usage))),
+            );
         }
     }
     let policies = broker.policies();

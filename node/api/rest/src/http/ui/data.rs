@@ -307,13 +307,15 @@ impl<'a> Round<'a> {
             }
             ids.retain(|id| self.reports.contains_key(id));
         }
-        let (silent, others): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| state.mesh.is_silent(*id));
+        let (silent, others): (Vec<_>, Vec<_>) =
+            ids.into_iter().partition(|id| state.mesh.questions().is_silent(*id));
         let team = self.call.watching_team();
         let request = &ReportRequest(wanted, extras, team.as_ref());
+        let questions = state.mesh.questions();
         let (mine, others, silent) = tokio::join!(
             own_report(self.call, wanted, extras),
-            state.mesh.request(Who::Only(&others), request, timeout),
-            state.mesh.request(Who::Only(&silent), request, self.silent_timeout)
+            questions.request(Who::Only(&others), request, timeout),
+            questions.request(Who::Only(&silent), request, self.silent_timeout)
         );
         for report in others.nodes.into_iter().chain(silent.nodes).chain([self.call.here(mine)]) {
             match self.reports.get_mut(&report.at.node) {
@@ -327,7 +329,8 @@ impl<'a> Round<'a> {
         }
         // A node that has left keeps its queues, while a replica reports the same messages.
         let mut owners = self.reports.values().flat_map(|report| &report.copies.owners);
-        if state.mesh.has_left() && owners.any(|owner| owner.handed_out && owner.node == view.me()) {
+        if state.mesh.members().has_left() && owners.any(|owner| owner.handed_out && owner.node == view.me())
+        {
             self.reports.entry(view.me()).and_modify(NodeReport::forget_queues);
         }
     }

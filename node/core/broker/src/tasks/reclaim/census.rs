@@ -118,7 +118,7 @@ impl Tally<'_> {
         });
 
         let mut given_up = broker.history_given_up.lock();
-        if served.is_none() || !broker.copies_finished(key) {
+        if served.is_none() || !broker.late_news().copies_finished(key) {
             given_up.remove(key);
         } else if dropped_below > 0 {
             let below = given_up.entry(key.clone()).or_default();

@@ -164,6 +164,6 @@ impl Stored for Replica {
     }
 
     fn moved(&self, from: u64, run: Run) {
-        self.broker.replica_moved(&self.name, from, run);
+        self.broker.replicas().replica_moved(&self.name, from, run);
     }
 }

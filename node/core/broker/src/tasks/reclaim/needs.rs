@@ -40,21 +40,23 @@ impl Needs {
 pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     let mut retention = topic.retention();
     let awaited = match topic.key().is_replica() {
-        true => Vec::from_iter(broker.kept_for_unheard(topic.key())),
+        true => Vec::from_iter(broker.late_news().kept_for_unheard(topic.key())),
         // Finding a time takes reads, which a backlog that nobody has touched can do without.
-        false if topic.stored(retention.mark).difference(&retention.backlog()).is_empty() => Vec::new(),
+        false if topic.positions().stored(retention.mark).difference(&retention.backlog()).is_empty() => {
+            Vec::new()
+        }
         false => broker.shared().kept_for_channels.lock().clone(),
     };
     let dropped = topic.channels().iter().filter_map(|channel| channel.lowest_dropped()).min();
     let mut starts = Vec::from_iter(dropped.filter(|_| broker.has_room_to_spare()));
     if !awaited.is_empty() && !topic.key().is_replica() && broker.has_room_to_spare() {
-        starts.push(broker.kept_for_strangers(topic));
+        starts.push(broker.late_news().kept_for_strangers(topic));
     }
     for keep in awaited {
         starts.push(awaited_from(broker, topic, keep).await);
     }
     if let Some(keep) = broker.policies().keep(topic.name().as_str()) {
-        starts.push(topic.history_from(broker.shared().enforceable(keep)).await);
+        starts.push(topic.history().history_from(broker.shared().enforceable(keep)).await);
     }
     retention.kept = starts.into_iter().min();
     let evicted = evicted_below(broker, topic.key());
@@ -73,15 +75,15 @@ pub(super) async fn promised_from(broker: &Broker, topic: &Topic) -> u64 {
     };
     // A node that is out of touch retains more, but only while it has room. One with a wrong clock knows no ages.
     let is_clock_right = broker.shared().standing.lock().clock_ahead.is_none();
-    topic.history_from(Keep { age: keep.age.filter(|_| is_clock_right), ..keep }).await
+    topic.history().history_from(Keep { age: keep.age.filter(|_| is_clock_right), ..keep }).await
 }
 
 /// The lowest number that is kept for channels of which this node has yet to hear. Keeping a few seconds more does no harm.
 async fn awaited_from(broker: &Broker, topic: &Topic, keep: Keep) -> u64 {
     let now = broker.shared().clock.now();
     match keep.age.and_then(|age| topic.with_tail(|tail| tail.progress.end_before(age, now))) {
-        Some(young) => young.max(topic.kept_from(Keep { age: None, ..keep }).await),
-        None => topic.kept_from(keep).await,
+        Some(young) => young.max(topic.history().kept_from(Keep { age: None, ..keep }).await),
+        None => topic.history().kept_from(keep).await,
     }
 }
 
@@ -95,15 +97,18 @@ pub(super) async fn replica_retention(broker: &Broker, key: &TopicKey) -> Retent
     let window = history.and(broker.policies().kept_for_dedupe(key.name().as_str()));
     let asked = history.into_iter().chain(window.filter(|_| window != history));
     let within_quota = asked.map(|keep| (keep, broker.shared().quotas.floor(key)));
-    let keeps = Vec::from_iter(within_quota.chain(broker.kept_for_unheard(key).map(|keep| (keep, 0))));
-    let Some(topic) = keeps.first().and_then(|_| broker.replica_reader(key)) else { return retention };
+    let keeps =
+        Vec::from_iter(within_quota.chain(broker.late_news().kept_for_unheard(key).map(|keep| (keep, 0))));
+    let Some(topic) = keeps.first().and_then(|_| broker.replicas().replica_reader(key)) else {
+        return retention;
+    };
 
     let mut from = u64::MAX;
     for (keep, floor) in keeps {
         let keep = broker.shared().enforceable(keep);
         // Sizes are estimates, and differ between nodes. The replica must not drop what the owner still has.
         let keep = Keep { bytes: keep.bytes.map(|bytes| bytes.saturating_add(bytes / 10)), ..keep };
-        from = from.min(topic.kept_from(keep).await.max(floor));
+        from = from.min(topic.history().kept_from(keep).await.max(floor));
     }
     retention.kept = Some(from.max(evicted_below(broker, key)));
     retention

@@ -121,8 +121,8 @@ fn reconcile(found: Entry, versions: &[&Entry], now: u64) -> Option<Entry> {
 }
 
 fn list_topic(topic: &Topic) -> TopicList {
-    let stored = topic.stored(u64::MAX);
-    let mark = topic.unseen_from();
+    let stored = topic.positions().stored(u64::MAX);
+    let mark = topic.messages().unseen_from();
     let hidden = BTreeSet::from_iter(stored.ranges().flatten().filter(|number| *number >= mark));
     TopicList {
         paused: topic.stats().paused,

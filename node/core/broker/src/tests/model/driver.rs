@@ -190,7 +190,7 @@ impl Driver {
                 {
                     channel.skip(&numbers);
                 }
-                topic.cancel(&selector(numbers), false).await.unwrap();
+                topic.history().cancel(&selector(numbers), false).await.unwrap();
             }
             TopicStep::Promote(pick) => {
                 let numbers = pick.among(list.messages.keys().copied());
@@ -198,7 +198,7 @@ impl Driver {
                 entries
                     .filter(|(number, _)| numbers.contains(number))
                     .for_each(|(_, entry)| entry.due = entry.due.min(now));
-                topic.promote(crate::Delays::All, None, &selector(numbers), false).await.unwrap();
+                topic.history().promote(crate::Delays::All, None, &selector(numbers), false).await.unwrap();
             }
             TopicStep::Pause(paused) => {
                 list.paused = paused;
@@ -239,16 +239,20 @@ impl Driver {
                 };
                 let numbers = pick.among(list.channel(dead).numbers(|entry| !entry.in_flight));
                 numbers.iter().for_each(|number| list.hand_over(dead, name, *number));
-                self.broker.redrive(topic, (&from, channel), &selector(numbers), 0, false).await.unwrap();
+                self.broker
+                    .dead_letters()
+                    .redrive(topic, (&from, channel), &selector(numbers), 0, false)
+                    .await
+                    .unwrap();
             }
             // Only a failure makes a dead letter.
             ChannelStep::Replay(_) if !channel.follows() => {}
             ChannelStep::Replay(pick) => {
-                let stored = topic.stored(u64::MAX);
+                let stored = topic.positions().stored(u64::MAX);
                 let numbers =
                     pick.among(list.messages.keys().copied().filter(|number| stored.contains(*number)));
                 numbers.iter().for_each(|number| list.replay(name, *number));
-                if topic.replay(channel, &selector(numbers), 0, false).await.unwrap().messages > 0 {
+                if topic.history().replay(channel, &selector(numbers), 0, false).await.unwrap().messages > 0 {
                     self.commanded(self.broker.barrier()).await;
                 }
             }
@@ -355,7 +359,7 @@ impl Driver {
         // Those before a skipped one take turns with those behind it.
         list.unfinished.range_mut(..last).for_each(|(_, entry)| entry.in_line = false);
         list.skip(&numbers);
-        topic.skip(channel, &selector(numbers), false).await.unwrap();
+        topic.history().skip(channel, &selector(numbers), false).await.unwrap();
     }
 
     async fn commanded(&mut self, ticket: Ticket) {
@@ -378,7 +382,8 @@ impl Driver {
         let topic = self.broker.topic(topic)?;
         let channel = topic.channel(name)?;
         let client = self.clients.entry(channel.number()).or_insert_with(|| {
-            let client = self.broker.connect(String::new(), String::new(), SystemTime::UNIX_EPOCH);
+            let client =
+                self.broker.connections().connect(String::new(), String::new(), SystemTime::UNIX_EPOCH);
             channel.subscribe(&client).unwrap();
             client
         });

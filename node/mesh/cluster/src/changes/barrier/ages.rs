@@ -76,7 +76,9 @@ pub(super) async fn tell(
 pub(crate) async fn hear(changes: &Changes, stream: &mut PeerStream, followed_ms: NodeMs) {
     let core = &changes.core;
     let Ok(ages) = receive::<Vec<Age>>(stream).await else { return };
-    let moment = |age_ms| core.broker.moment_before(ToldAge { age_ms, since_ms: followed_ms }.now_ms(core));
+    let moment = |age_ms| {
+        core.broker.late_news().moment_before(ToldAge { age_ms, since_ms: followed_ms }.now_ms(core))
+    };
     let dates =
         ages.into_iter().map(|it| (it.name, Dates { changes: it.changes, made: it.age_ms.map(moment) }));
     changes.hear_dates(dates.collect());

@@ -73,7 +73,7 @@ impl Missing {
     }
 }
 
-/// See [`MeshHandle::establish`](crate::MeshHandle::establish).
+/// See [`Names::establish`](crate::Names::establish)](crate::Names::establish).
 pub(crate) async fn establish(
     changes: &Arc<Changes>,
     name: &Name,
@@ -92,7 +92,7 @@ pub(crate) async fn establish(
     .await
 }
 
-/// See [`MeshHandle::consult`](crate::MeshHandle::consult).
+/// See [`Names::consult`](crate::Names::consult)](crate::Names::consult).
 pub(crate) async fn consult(changes: &Arc<Changes>, name: &Name) -> bool {
     let (shared, name) = (Arc::clone(changes), name.clone());
     let asked = detached(&changes.core, async move {
@@ -107,7 +107,7 @@ pub(crate) async fn consult(changes: &Arc<Changes>, name: &Name) -> bool {
     asked.await.unwrap_or(false)
 }
 
-/// See [`MeshHandle::run_removal`](crate::MeshHandle::run_removal).
+/// See [`Names::run_removal`](crate::Names::run_removal)](crate::Names::run_removal).
 pub(crate) async fn run_removal(
     changes: &Arc<Changes>,
     name: &Name,
@@ -123,7 +123,7 @@ pub(crate) async fn run_removal(
     .await
 }
 
-/// See [`MeshHandle::delete_with_last_channels`](crate::MeshHandle::delete_with_last_channels).
+/// See [`Names::delete_with_last_channels`](crate::Names::delete_with_last_channels)](crate::Names::delete_with_last_channels).
 pub(crate) async fn delete_with_last_channels(
     changes: &Arc<Changes>,
     topic: &TopicName,
@@ -142,7 +142,7 @@ pub(crate) async fn delete_with_last_channels(
     .await
 }
 
-/// See [`MeshHandle::spread_policies`](crate::MeshHandle::spread_policies).
+/// See [`MeshPolicies::spread_policies`](crate::MeshPolicies::spread_policies)](crate::MeshPolicies::spread_policies).
 pub(crate) async fn spread_policies(changes: &Arc<Changes>, policies: &[(&str, &str)]) -> Vec<Missing> {
     if policies.is_empty() {
         return Vec::new();
@@ -154,7 +154,7 @@ pub(crate) async fn spread_policies(changes: &Arc<Changes>, policies: &[(&str, &
     await_followers(changes, round).await.into_iter().chain(unreached).collect()
 }
 
-/// See [`MeshHandle::have_others_save`](crate::MeshHandle::have_others_save).
+/// See [`Notes::have_others_save`](crate::Notes::have_others_save)](crate::Notes::have_others_save).
 pub(crate) async fn have_others_save(changes: &Arc<Changes>) {
     // The replicas have just got the finished messages, and had no use for this before.
     let rounds =
@@ -175,7 +175,7 @@ pub(crate) async fn spread(changes: &Arc<Changes>, news: Excerpt) -> Vec<Missing
 
 async fn await_followers(changes: &Changes, round: Round) -> Vec<Missing> {
     // A node that has exited follows no policies, and one may exit meanwhile.
-    if !changes.core.broker.has_exited() {
+    if !changes.core.broker.intake().has_exited() {
         let _ = timeout(PREPARED_BY, changes.follow_policies()).await;
     }
     round.close().await.missing
@@ -356,7 +356,7 @@ impl Command {
         let view = core.view();
         let has_copy = |it: &Member| {
             TopicKey::replica(it.peer.id.bits(), &name.topic)
-                .is_some_and(|key| core.broker.replica_present(&key).is_some())
+                .is_some_and(|key| core.broker.replicas().present(&key).is_some())
         };
         // Without its facts, nobody knows what a member had.
         let may_have_topic =

@@ -15,9 +15,12 @@ pub(crate) fn empty(changes: &Arc<Changes>, name: &Name, until_ms: MeshMs) {
         let channel = name.channel.as_ref().map(|channel| topic.channel(channel.as_str()));
         changes.catch_up_in_background(move |_| async move {
             match channel {
-                None => topic.empty_until(until_ms.as_wall_assuming_no_skew().0).await,
+                None => topic.boundaries().empty_until(until_ms.as_wall_assuming_no_skew().0).await,
                 Some(Some(channel)) => {
-                    topic.empty_channel_until(&channel, until_ms.as_wall_assuming_no_skew().0).await
+                    topic
+                        .boundaries()
+                        .empty_channel_until(&channel, until_ms.as_wall_assuming_no_skew().0)
+                        .await
                 }
                 Some(None) => {}
             }
@@ -67,7 +70,10 @@ fn delete_topic(changes: &Arc<Changes>, name: &Name, number: u64) {
                 let its_name = Name::channel(name.clone(), channel.name().clone());
                 let until_ms = changes.core.deleted_until_ms(&its_name);
                 if until_ms > deleted_ms {
-                    topic.empty_channel_until(&channel, until_ms.as_wall_assuming_no_skew().0).await;
+                    topic
+                        .boundaries()
+                        .empty_channel_until(&channel, until_ms.as_wall_assuming_no_skew().0)
+                        .await;
                 }
             }
         }
@@ -100,7 +106,7 @@ fn delete_channel(changes: &Arc<Changes>, name: Name, number: u64) {
     for topic in core.broker.topics_named(name.topic.as_str()) {
         if let Some(channel) = topic.channel(channel.name().as_str()) {
             changes.catch_up_in_background(move |_| async move {
-                topic.empty_channel_until(&channel, until_ms.as_wall_assuming_no_skew().0).await
+                topic.boundaries().empty_channel_until(&channel, until_ms.as_wall_assuming_no_skew().0).await
             });
         }
     }

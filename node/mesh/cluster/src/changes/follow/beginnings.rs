@@ -43,8 +43,10 @@ pub(crate) fn begin_at(membership: &Membership, log: &Arc<Topic>, name: &Name, f
     let Some(channel) = name.channel.as_ref().filter(|_| belongs_in(core, log, name)) else { return };
     // The seed that new nodes wait for may have had the channel all along.
     let first = if membership.joining.lock().lateness.is_waiting(core.now()) { 0 } else { first };
-    let is_in_the_past = first < log.unseen_from();
-    if let Err(refused) = log.begin_channel(channel, first, &removed(core, name, core.owner_of(log.key()))) {
+    let is_in_the_past = first < log.messages().unseen_from();
+    if let Err(refused) =
+        log.boundaries().begin_channel(channel, first, &removed(core, name, core.owner_of(log.key())))
+    {
         note_refusal(core, log, channel, &refused);
     }
     if is_in_the_past {
@@ -56,7 +58,8 @@ pub(crate) fn begin_at(membership: &Membership, log: &Arc<Topic>, name: &Name, f
 /// Give a new channel what was `waiting` for a first one when it was asked for. Another new one may have come before it here.
 pub(crate) fn give_waiting(core: &Core, log: &Topic, name: &Name, waiting: &RangeSet) {
     if let Some(channel) = begun(log, name).filter(|_| !waiting.is_empty()) {
-        log.give_waiting(&channel, &waiting.difference(&removed(core, name, core.owner_of(log.key()))));
+        log.unclaimed()
+            .give_waiting(&channel, &waiting.difference(&removed(core, name, core.owner_of(log.key()))));
     }
 }
 
@@ -71,7 +74,7 @@ pub(crate) fn note_refusal(core: &Core, log: &Topic, channel: &ChannelName, refu
 /// Have a channel of one of the node's own topics begin at a time, or earlier.
 pub(crate) fn begin_since(changes: &Arc<Changes>, log: Arc<Topic>, name: Name, since_ms: WallMs) {
     changes.catch_up_in_background(move |changes| async move {
-        let first = log.first_since(since_ms.0).await;
+        let first = log.positions().first_since(since_ms.0).await;
         begin_at(&changes.membership, &log, &name, first);
     });
 }
@@ -95,10 +98,10 @@ fn belongs_in(core: &Core, log: &Topic, name: &Name) -> bool {
 /// Begin those of the channels whose creation a log has missed.
 pub(super) fn catch_up(changes: &Arc<Changes>, log: &Arc<Topic>, names: &[Name]) {
     // Another node's clock has stamped the messages of a copy, so all of them are in doubt.
-    let is_all_in_doubt = log.key().is_replica() || log.is_bare();
+    let is_all_in_doubt = log.key().is_replica() || log.positions().is_bare();
     let clues = Clues {
-        backlog: log.awaits_first_channel().then(|| log.unseen_from()),
-        waiting: log.waiting(),
+        backlog: log.awaits_first_channel().then(|| log.messages().unseen_from()),
+        waiting: log.unclaimed().numbers(),
         last_contact: is_all_in_doubt.then_some(0),
         requests: BTreeMap::new(),
     };
@@ -124,7 +127,7 @@ pub(super) fn catch_up(changes: &Arc<Changes>, log: &Arc<Topic>, names: &[Name])
             // A deletion without positions has left a time in place of numbers.
             let floor = match core.deleted_until_ms(name) {
                 time_ms if time_ms == MeshMs::ZERO || is_all_in_doubt => 0,
-                time_ms => log.first_since(time_ms.as_wall_assuming_no_skew().0).await,
+                time_ms => log.positions().first_since(time_ms.as_wall_assuming_no_skew().0).await,
             };
             let mut requests = BTreeMap::new();
             for creation in creations {
@@ -169,7 +172,7 @@ fn begin(changes: &Arc<Changes>, log: &Arc<Topic>, name: &Name, clues: &Clues) -
     // A copy does not say where a channel began, nor does a checkpoint that 0.3.0 has stored. Gossip can bring a name before its creation, so until
     // the catalogue says that a missed creation is done, that may be anywhere before this start or failover.
     let is_in_doubt = missed.iter().any(|it| it.missed.is_some());
-    let at_the_latest = is_in_doubt.then(|| log.position_at_start(None).end);
+    let at_the_latest = is_in_doubt.then(|| log.positions().position_at_start(None).end);
     let began = match &begun {
         Some(channel) => Some(channel.beginning().or(followed_from).or(at_the_latest).unwrap_or(0)),
         None if missed.is_empty() => {
@@ -214,7 +217,9 @@ fn begin(changes: &Arc<Changes>, log: &Arc<Topic>, name: &Name, clues: &Clues) -
     let has_asked = !clues.requests.is_empty() && owner == core.id();
     let is_worth_a_note =
         began.is_none() || followed_from.is_some() || is_in_doubt || skipped.is_some() || has_asked;
-    for (creation, first) in missed.iter().zip(firsts).filter(|_| is_worth_a_note && !log.is_bare()) {
+    for (creation, first) in
+        missed.iter().zip(firsts).filter(|_| is_worth_a_note && !log.positions().is_bare())
+    {
         // A replica takes this for the channel's beginning.
         let end = began.filter(|_| has_asked).map_or(first, |began| began.min(first));
         let position = (owner == core.id()).then_some(Entry::Before { owner, first: 0, end });
@@ -259,11 +264,11 @@ fn first_owed(
 fn needs_age(membership: &Membership, log: &Topic, name: &Name, creation: &Boundary) -> bool {
     let of_all_others = membership.core.state.lock().mesh.boundaries(name, ANY_OTHER);
     let had_reached_nobody = of_all_others.iter().any(|it| it.id == creation.id && it.missed.is_some());
-    if log.is_bare() || !(is_by_stranger(creation) || had_reached_nobody) {
+    if log.positions().is_bare() || !(is_by_stranger(creation) || had_reached_nobody) {
         return false;
     }
     if log.key().is_replica() {
-        return log.noted_end(0).is_some();
+        return log.positions().noted_end(0).is_some();
     }
 
     let Some(channel) = begun(log, name) else {
@@ -272,7 +277,7 @@ fn needs_age(membership: &Membership, log: &Topic, name: &Name, creation: &Bound
     };
     let followed = creations(&membership.core, log, name).into_iter().filter(|it| !is_missed(it));
     let began = channel.beginning().or_else(|| followed.filter_map(|it| noted_position(&it)).min());
-    !is_by_stranger(creation) || began.is_some_and(|it| !log.stored(it).is_empty())
+    !is_by_stranger(creation) || began.is_some_and(|it| !log.positions().stored(it).is_empty())
 }
 
 /// The channel, if it has been decided where it begins in this log.
@@ -283,7 +288,7 @@ fn begun(log: &Topic, name: &Name) -> Option<Arc<Channel>> {
 async fn first_since_request(core: &Core, log: &Topic, age: ToldAge) -> u64 {
     let age_ms = age.now_ms(core);
     if log.key().is_replica() {
-        return log.noted_end(age_ms).unwrap_or(0);
+        return log.positions().noted_end(age_ms).unwrap_or(0);
     }
     first_of_last(core, log, age_ms).await
 }
@@ -300,12 +305,15 @@ async fn first_by_estimate(core: &Core, log: &Topic, name: &Name, creation: Boun
 
 /// Where the messages of the last `age_ms` begin in one of the node's own topics.
 async fn first_of_last(core: &Core, log: &Topic, age_ms: u64) -> u64 {
-    let since_ms = core.broker.moment_before(age_ms).wall.0;
+    let since_ms = core.broker.late_news().moment_before(age_ms).wall.0;
     if age_ms < core.broker.clock().now() {
-        return log.first_since(since_ms).await;
+        return log.positions().first_since(since_ms).await;
     }
     // The clock may have been set a little between two starts.
-    log.first_since(since_ms.saturating_sub(CLOCKS_APART_MS)).await.min(log.position_at_start(None).end)
+    log.positions()
+        .first_since(since_ms.saturating_sub(CLOCKS_APART_MS))
+        .await
+        .min(log.positions().position_at_start(None).end)
 }
 
 /// A node that knew nothing of this log may have been no member. Then nobody here has missed it, however long it was away.
@@ -319,23 +327,23 @@ fn noted_position(creation: &Boundary) -> Option<u64> {
 
 /// A position that the log is known to have reached before a creation.
 fn position(membership: &Membership, log: &Topic, name: &Name, creation: &Boundary) -> Option<u64> {
-    let of_copies = noted_position(creation).map(|end| log.first_after(end));
+    let of_copies = noted_position(creation).map(|end| log.positions().first_after(end));
     let had_ended = !log.key().is_replica() && membership.previous_life.had_ended_at(creation);
-    of_copies.or_else(|| had_ended.then(|| log.position_at_start(name.channel.as_ref()).mark))
+    of_copies.or_else(|| had_ended.then(|| log.positions().position_at_start(name.channel.as_ref()).mark))
 }
 
 /// Where the messages since the last contact begin in one of the node's own topics. Only its own clock is involved.
 async fn first_since(core: &Core, log: &Topic, contact: LastContact) -> u64 {
     match contact {
-        LastContact::Ago(age_ms) => log.first_within(age_ms).await,
+        LastContact::Ago(age_ms) => log.positions().first_within(age_ms).await,
         LastContact::Never { since_ms } => {
-            log.first_since(since_ms.0).await.min(log.position_at_start(None).end)
+            log.positions().first_since(since_ms.0).await.min(log.positions().position_at_start(None).end)
         }
         LastContact::BeforeStart => {
-            let end = log.position_at_start(None).end;
-            let last_ms = log.published_ms(end.saturating_sub(1)).await.unwrap_or(0);
+            let end = log.positions().position_at_start(None).end;
+            let last_ms = log.messages().published_ms(end.saturating_sub(1)).await.unwrap_or(0);
             let lowest_ms = core.broker.standing().lowest_stamp(None, last_ms.saturating_sub(CUT_OFF_MS));
-            log.first_since(lowest_ms).await.min(end)
+            log.positions().first_since(lowest_ms).await.min(end)
         }
     }
 }

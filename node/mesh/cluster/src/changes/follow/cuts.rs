@@ -12,16 +12,19 @@ use crate::{changes::Changes, core::Core};
 /// Drop `numbers` from a queue, as far as it had them at the position that was `seen`. Return how many messages went.
 pub(crate) fn cut(log: &Arc<Topic>, name: &Name, verb: Verb, numbers: &RangeSet, seen: &Position) -> u64 {
     let from_channels = || -> u64 {
-        log.channels_named(name.channel.as_ref()).iter().map(|it| log.cut_channel(it, numbers, seen)).sum()
+        log.channels_named(name.channel.as_ref())
+            .iter()
+            .map(|it| log.boundaries().cut_channel(it, numbers, seen))
+            .sum()
     };
     match (&name.channel, verb) {
         (Some(_), _) => from_channels(),
         (None, Verb::Delete) => {
-            let count = from_channels() + log.cut_hidden(numbers);
-            log.cut_history(numbers);
+            let count = from_channels() + log.boundaries().cut_hidden(numbers);
+            log.boundaries().cut_history(numbers);
             count
         }
-        (None, _) => log.cut_hidden(numbers),
+        (None, _) => log.boundaries().cut_hidden(numbers),
     }
 }
 
@@ -68,13 +71,13 @@ fn evidence(changes: &Changes, log: &Topic, name: &Name, boundary: &Boundary) ->
 
     let mut seen = Position::default();
     if changes.membership.previous_life.had_ended_at(boundary) {
-        seen = log.position_at_start(name.channel.as_ref());
+        seen = log.positions().position_at_start(name.channel.as_ref());
         numbers.extend(seen.used.within(0, if name.channel.is_some() { seen.mark } else { seen.end }));
     }
 
     if boundary.id.verb == Verb::Delete && name.channel.is_none() {
         // The copies may have dropped finished messages that are still here. The next topic's channels would get those.
-        numbers.extend(predecessors(&numbers, &log.stored(u64::MAX)).iter());
+        numbers.extend(predecessors(&numbers, &log.positions().stored(u64::MAX)).iter());
     }
 
     // A message that has died in a failover is still in its channel here, and has to become a dead letter from there. The

@@ -155,7 +155,8 @@ fn is_last(core: &Core, name: &Name) -> bool {
 
 /// In time, the deletion of the last channel would have left later messages in their topic.
 fn delete_late(core: &Core, log: &Topic, channel: &Channel) {
-    log.delete_channel_late(channel, &cuts::removed(core, &name_of(log, channel), core.owner_of(log.key())));
+    log.unclaimed()
+        .delete_channel_late(channel, &cuts::removed(core, &name_of(log, channel), core.owner_of(log.key())));
 }
 
 /// Whether the owner of a copy has yet to carry out the last deletion of a channel.
@@ -169,7 +170,7 @@ fn has_missed_deletion(core: &Core, copy: &Topic, name: &Name) -> bool {
 fn end_topic(changes: &Changes, topic: &Arc<Topic>, name: &Name, arrival: Arrival) -> bool {
     let core = &changes.core;
     // First this: the deletion fails if a publish comes after the look at what is left.
-    let end = topic.end();
+    let end = topic.messages().end();
     let logs = core.broker.topics_named(name.topic.as_str());
     let has_messages = logs.iter().any(|log| has_messages_from(core, log, 0));
     if !has_messages && core.broker.delete_topic_at(topic, end, arrival != Arrival::InTime) {
@@ -189,7 +190,7 @@ fn end_topic(changes: &Changes, topic: &Arc<Topic>, name: &Name, arrival: Arriva
         name.topic
     );
     let lasting = Vec::from_iter(lasting.iter().map(|channel| channel.name().clone()));
-    logs.iter().for_each(|log| log.outlive_deletion(&lasting));
+    logs.iter().for_each(|log| log.boundaries().outlive_deletion(&lasting));
     resume(core, name);
     true
 }
@@ -223,7 +224,7 @@ pub(super) fn outlives_deletions(changes: &Changes, copy: &Arc<Topic>) -> bool {
     }
     // The others went with their topic, and leave their messages to its next first channel.
     if lasting.len() < copy.channels().len() {
-        copy.outlive_deletion(&lasting);
+        copy.boundaries().outlive_deletion(&lasting);
     }
     true
 }
@@ -233,8 +234,11 @@ fn has_messages_from(core: &Core, log: &Topic, first: u64) -> bool {
     // Finished ones may be history, or be owed to a channel of the next topic.
     let counts_finished = core.exists(&Name::topic(log.name().clone()))
         || core.broker.policies().history(log.name().as_str()).is_some();
-    let messages =
-        if counts_finished { log.stored(u64::MAX) } else { log.backlog().intersection(&log.wanted()) };
+    let messages = if counts_finished {
+        log.positions().stored(u64::MAX)
+    } else {
+        log.replication().backlog().intersection(&log.positions().wanted())
+    };
     messages.within(first, u64::MAX).next().is_some()
 }
 

@@ -94,7 +94,7 @@ async fn origins(
     let topic = wanted.topic.as_str();
     let mut peek = Peek { target: wanted.clone(), state: None, count: MESSAGES_MAX, filter: None };
     loop {
-        let others = node.mesh.request_widely(Who::Messages(topic, None), &peek, SCAN).await;
+        let others = node.mesh.questions().request_widely(Who::Messages(topic, None), &peek, SCAN).await;
         let mine = peek_here(node, &peek).await?;
         add_missing(missing, others.missing);
 

@@ -96,7 +96,7 @@ pub fn locate(node: &NodeParts, about: &str) -> Vec<MessageLocation> {
         let sequence = MessageId::from_hex(parts.next()?.as_bytes().try_into().ok()?)?.sequence();
         let copies = copies
             .entry(TopicKey::replica(owner.bits(), &topic)?)
-            .or_insert_with_key(|key| node.broker.replica_present(key));
+            .or_insert_with_key(|key| node.broker.replicas().present(key));
         let queues =
             parts.filter_map(|channel| Some(Queue { topic: topic.clone(), channel: channel.parse().ok()? }));
         let clients = queues

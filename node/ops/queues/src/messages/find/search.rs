@@ -88,7 +88,8 @@ pub(super) async fn search(
                     || (key.is_some() && message.headers.get(KEY) == key);
             (is_named && any_text.fits(message)) || alternative.as_ref().is_some_and(|it| it.fits(message))
         };
-        let sweep = topic.search_back(&selector, is_also_meant, (below, room), |sequence, message| {
+        let stored = topic.messages();
+        let sweep = stored.search_back(&selector, is_also_meant, (below, room), |sequence, message| {
             matches.push((sequence, Story::new(node, topic, message), unwanted(node, topic, message)));
             matches.len() < wanted
         });
@@ -107,7 +108,7 @@ pub(super) async fn search(
 
 impl Part {
     async fn note_reach(&mut self, node: &NodeParts, topic: &Topic, selection: &Selection) {
-        self.oldest_ms = self.oldest_ms.into_iter().chain(topic.published_ms(0).await).min();
+        self.oldest_ms = self.oldest_ms.into_iter().chain(topic.messages().published_ms(0).await).min();
         let name = topic.name().to_string();
         let latest = self.gone.remove(&name).max(gone(node, topic, selection).await);
         self.gone.extend(latest.map(|gone| (name, gone)));

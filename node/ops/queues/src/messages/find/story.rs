@@ -108,7 +108,7 @@ impl Story {
             id,
             timestamp,
             owner,
-            stored: vec![node.mesh.name()],
+            stored: vec![node.mesh.members().name()],
             channels: Vec::new(),
             has_hidden_channels: false,
             headers: headers.unwrap_or_default(),
@@ -195,7 +195,7 @@ fn state_of(node: &NodeParts, Stay { place, attempts, .. }: Stay, is_unwanted: b
 
 /// A consumer of this node, as well as the node can name it.
 pub(super) fn client_name(node: &NodeParts, client: &ClientStats) -> String {
-    let here = node.mesh.name();
+    let here = node.mesh.members().name();
     match client.remote_address.split_once(':') {
         _ if client.is_relay => format!("a consumer of {}", client.hostname),
         Some(("pull", _)) => format!("a worker of {here}"),

@@ -48,7 +48,7 @@ pub(super) async fn offer(queues: &Queues, wanted: &Read, search: Search) -> Off
     let troubled = |why| Offer { trouble: Some(why), ..Offer::default() };
     let mut topics = node.broker.topics_named(wanted.topic.as_str());
     topics.retain(|topic| node.replication.answers_for(topic));
-    if !topics.is_empty() && node.broker.holds_back() {
+    if !topics.is_empty() && node.broker.leases().holds_back() {
         return troubled("is catching up with its replicas".to_owned());
     }
 
@@ -65,7 +65,7 @@ pub(super) async fn offer(queues: &Queues, wanted: &Read, search: Search) -> Off
         me: node.mesh.node_id(),
         has_home: node.broker.policies().has_home(wanted.topic.as_str()),
         is_standalone: node.replication.is_standalone(),
-        log_ends: node.mesh.log_ends(&wanted.topic),
+        log_ends: node.mesh.notes().log_ends(&wanted.topic),
     };
     match reader.parts(&topics).await {
         Ok(parts) => Offer { parts, ..offer },
@@ -76,14 +76,15 @@ pub(super) async fn offer(queues: &Queues, wanted: &Read, search: Search) -> Off
 impl Offer {
     fn list_copies(&mut self, node: &NodeParts, wanted: &Read) {
         let broker = &node.broker;
-        for owner in broker.replica_owners().into_iter().map(NodeId::new) {
+        for owner in broker.replicas().owners().into_iter().map(NodeId::new) {
             let Some(key) = TopicKey::replica(owner.bits(), &wanted.topic) else { continue };
             let next = wanted.position.next(owner).unwrap_or(0);
-            let has_unread =
-                || broker.replica_present(&key).is_some_and(|it| it.within(next, u64::MAX).next().is_some());
+            let has_unread = || {
+                broker.replicas().present(&key).is_some_and(|it| it.within(next, u64::MAX).next().is_some())
+            };
             if node.replication.serves(owner) && broker.topic_here(key.as_str()).is_none() {
                 self.exhausted.push(owner);
-            } else if has_unread() && broker.replica_messages(&key) > 0 {
+            } else if has_unread() && broker.replicas().messages(&key) > 0 {
                 self.copied.push(owner);
             }
         }
@@ -138,10 +139,10 @@ impl Reader<'_> {
     ) -> io::Result<Option<(Part<Message>, usize)>> {
         let (position, owner) = (&self.wanted.position, topic.key().owner().map_or(self.me, NodeId::new));
         let listed = position.unread(owner);
-        let first = if listed.is_some() { 0 } else { topic.first_from(position.from_ms).await };
+        let first = if listed.is_some() { 0 } else { topic.messages().first_from(position.from_ms).await };
         let unread = listed.clone().unwrap_or_else(|| vec![(first, u64::MAX)]);
         let Stretch { messages, end, has_more, open, mut gone_at } =
-            topic.read_unread(&unread, count, bytes).await?;
+            topic.messages().read_unread(&unread, count, bytes).await?;
 
         if listed.is_some() {
             gone_at = gone_at.or_else(|| self.lost_last(owner, &open));
@@ -153,7 +154,7 @@ impl Reader<'_> {
             gone_at = self.has_lost_expected(topic, owner).await.then_some(0).or(in_between);
         }
         // In a mesh, each start takes numbers that no reader has passed.
-        let coming = topic.end();
+        let coming = topic.messages().end();
         let is_set_back = self.is_standalone
             && messages.is_empty()
             && owner == self.me
@@ -188,7 +189,7 @@ impl Reader<'_> {
         if owner != self.me {
             // The numbers of a copy do not tell whether it is whole.
             let noted = self.log_ends.get(&owner);
-            let stored = topic.stored_count();
+            let stored = topic.messages().stored_count();
             if stored >= topic.stats().message_count.max(noted.map_or(0, |noted| noted.count)) {
                 return false;
             }
@@ -196,7 +197,7 @@ impl Reader<'_> {
                 return noted.last_ms.0 >= expects_ms;
             }
         }
-        topic.gone_before_ms().await.is_some_and(|before| before > expects_ms)
+        topic.history().gone_before_ms().await.is_some_and(|before| before > expects_ms)
     }
 
     /// The last message of an absent owner, if the reader has yet to pass it and the copy lacks it. Otherwise it could hide in the

@@ -74,17 +74,17 @@ struct Found {
 pub(super) async fn round(queues: &Queues, reach: Reach, wanted: &mut Read) -> Result<Reading, Error> {
     let node = &queues.node;
     let mesh = &node.mesh;
-    let knows_mesh = mesh.has_settled() && reach == Reach::Mesh;
+    let knows_mesh = mesh.members().has_settled() && reach == Reach::Mesh;
     let mut found = ask(queues, reach, wanted, Search::Quick).await;
     if found.parts.is_empty()
         && found.missing.is_empty()
-        && mesh.has_settled()
+        && mesh.members().has_settled()
         && !mesh.current_view().await.knows(wanted.topic.as_str())
     {
         return Err(Error::NoTopic);
     }
 
-    let log_ends = mesh.log_ends(&wanted.topic);
+    let log_ends = mesh.notes().log_ends(&wanted.topic);
     let unoffered = log_ends.iter().filter(|(owner, _)| !found.parts.contains_key(owner));
     let vanished =
         Vec::from_iter(unoffered.filter_map(|(owner, end)| wanted.position.unread_of_vanished(*owner, end)));
@@ -135,7 +135,7 @@ async fn ask(queues: &Queues, reach: Reach, wanted: &Read, search: Search) -> Fo
         Search::Thorough => {
             let live = view.members().iter().filter(|member| member.is_live()).map(|member| member.peer.id);
             let live = Vec::from_iter(live);
-            let away = node.mesh.away(Who::Messages(topic, None));
+            let away = node.mesh.questions().away(Who::Messages(topic, None));
             let mut answers = reach.ask(node, Who::Only(&live), &request, NORMAL, mine).await;
             answers.missing.extend(away);
             answers
@@ -144,7 +144,7 @@ async fn ask(queues: &Queues, reach: Reach, wanted: &Read, search: Search) -> Fo
 
     // Without `keep`, the gaps of a copy are finished messages, which the owner need not have either.
     let has_history = node.broker.policies().keep(topic).is_some();
-    let may_return = |owner| view.member(owner).is_some() && !node.mesh.was_written_off(owner);
+    let may_return = |owner| view.member(owner).is_some() && !node.mesh.departures().was_written_off(owner);
 
     let mut parts = BTreeMap::new();
     let mut copied = BTreeSet::new();
