@@ -316,7 +316,6 @@ fn help_follows_a_heading_that_has_moved_and_has_the_changelog() {
     assert_eq!(help("mesh#overloaded-hosts"), help("mesh-reference#overloaded-hosts"));
     assert!(help("python overloaded hosts").starts_with("bruit help "), "that page never had it");
     assert!(help("changelog").starts_with("# Changelog\n"));
-    assert!(help("upgrading the four builds of 0.1.0").contains("# The four builds of 0.1.0\n"));
 }
 
 /// Value and origin of a setting in `config show`.

@@ -183,7 +183,8 @@ fn a_policy_applies_on_a_completely_full_disk_and_is_saved_later() {
     events::wait_for(&node, "keep");
     file.set_len(0).expect("the file can be emptied");
     wait::until("it is saved", || {
-        fs::read(node.data_path().join("notes")).is_ok_and(|notes| !notes.is_empty())
+        let saved = fs::read(node.data_path().join("catalogue")).unwrap_or_default();
+        saved.windows(4).any(|bytes| bytes == b"keep")
     });
     node.crash();
     assert_eq!(node.http().get("/policies").json()["policies"][0]["value"], "1h");
