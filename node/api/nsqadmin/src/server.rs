@@ -97,7 +97,7 @@ impl Server {
         if !head.uri.path().strip_prefix(&self.settings.base_path).is_some_and(gate::is_probe)
             && let Some(refusal) = gate::check(&self.gate, &head.extensions)
                 .err()
-                .or_else(|| self.origins.refusal_of_name(&head.headers).map(Into::into))
+                .or_else(|| self.origins.refusal_of_name(&head.headers))
         {
             return refusal.into_response();
         }

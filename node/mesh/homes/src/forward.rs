@@ -381,7 +381,7 @@ fn still_leads_home(node: &Node, topic: &TopicName, used: Route) -> bool {
 
 impl Job {
     fn refuse(self, why: Refused) {
-        self.answer(Err(why.into()));
+        self.answer(Err(why));
     }
 
     fn answer(self, outcome: Result<Stored, Refused>) {

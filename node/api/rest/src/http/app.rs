@@ -168,7 +168,7 @@ impl App {
             let has_token = Box::pin(self.has_valid_token(&head)).await;
             request = Request::from_parts(head, body);
             if !has_token {
-                return refuse(extension, &request, refusal.into());
+                return refuse(extension, &request, refusal);
             }
         }
         if self.is_for_other_mesh(&request) {

@@ -55,7 +55,7 @@ impl Failovers<'_> {
     }
 
     /// Entries for those of `numbers` that a channel of a copy has finished. A scheduled message keeps its time.
-    fn to_reopen(&self, key: &TopicKey, channel: &str, numbers: &RangeSet) -> Vec<Redelivery> {
+    fn to_reopen(self, key: &TopicKey, channel: &str, numbers: &RangeSet) -> Vec<Redelivery> {
         let finished = self.broker.replicas.lock().finished(key, channel).intersection(numbers);
         let mut entries = Vec::from_iter(finished.spans().map(|span| Redelivery { span, due: 0 }));
         for run in self.broker.replicas().replica_runs(key).into_iter().filter(|run| run.due > 0) {

@@ -151,7 +151,7 @@ async fn a_channel_gets_each_earlier_message_once_and_none_after_it_was_emptied_
     for (topic, channel) in
         [(&topic, &late.channel), (&topic, &emptied.channel), (&again.topic("t"), &recovered.channel)]
     {
-        backdate(&topic, channel).await;
+        backdate(topic, channel).await;
         assert_eq!(channel.stats().depth, 0, "{}", channel.name());
     }
 }
