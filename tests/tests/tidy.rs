@@ -196,6 +196,21 @@ fn imports_go_only_downwards() {
 }
 
 #[test]
+fn an_item_is_imported_from_the_crate_that_defines_it() {
+    // Users name only the public crates, and a macro needs a crate of its own.
+    let passes_on = ["node/src/lib.rs", "sim/simulate/src/lib.rs", "node/base/env/src/lib.rs"];
+    let found =
+        mentions(&["gossip/", "node/", "sim/"], &["pub use bruit_"], |path| passes_on.contains(&path));
+    assert_none(&found, "have its users depend on that crate");
+}
+
+#[test]
+fn only_the_client_hides_items_from_its_documentation() {
+    let found = mentions(&PRODUCT, &["doc(hidden)"], |path| path.starts_with("node/client/"));
+    assert_none(&found, "the manual says which items stay; change the others in place");
+}
+
+#[test]
 fn no_test_file_imports_from_another() {
     let words = [concat!("crate", "::"), concat!("super", "::")];
     assert_none(&mentions(&["tests/tests/"], &words, |_| false), "move what they share to tests/src");

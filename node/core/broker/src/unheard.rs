@@ -21,6 +21,11 @@ const FOR_STRANGERS_BYTES: u64 = 64 << 20;
 const LATEST: Keep = Keep { age: Some(Broker::FOR_STRANGERS_MS), bytes: Some(FOR_STRANGERS_BYTES) };
 
 impl Broker {
+    /// What is kept for channels and policies of which this node may hear late.
+    pub const fn late_news(&self) -> LateNews<'_> {
+        LateNews { broker: self }
+    }
+
     /// For how long a node keeps finished messages for strangers.
     pub const FOR_STRANGERS_MS: u64 = 15 * 60_000;
 }
@@ -29,13 +34,6 @@ impl Broker {
 #[derive(Debug, Clone, Copy)]
 pub struct LateNews<'a> {
     pub(crate) broker: &'a Broker,
-}
-
-impl Broker {
-    /// What is kept for channels and policies of which this node may hear late.
-    pub const fn late_news(&self) -> LateNews<'_> {
-        LateNews { broker: self }
-    }
 }
 
 impl LateNews<'_> {

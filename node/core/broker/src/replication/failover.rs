@@ -22,13 +22,6 @@ pub struct Failovers<'a> {
     pub(crate) broker: &'a Broker,
 }
 
-impl Broker {
-    /// The topics that this node serves for absent owners.
-    pub const fn failovers(&self) -> Failovers<'_> {
-        Failovers { broker: self }
-    }
-}
-
 impl<'a> Failovers<'a> {
     /// Serve an owner's backlog and history. Return how many topics were not being served yet.
     ///
@@ -212,6 +205,11 @@ impl<'a> Failovers<'a> {
 }
 
 impl Broker {
+    /// The topics that this node serves for absent owners.
+    pub const fn failovers(&self) -> Failovers<'_> {
+        Failovers { broker: self }
+    }
+
     /// The topics whose messages consumers get as those of `name`: this node's own first, then what absent owners have left.
     pub fn topics_named(&self, name: &str) -> Vec<Arc<Topic>> {
         self.topic(name).into_iter().chain(self.left_of(name)).collect()

@@ -33,13 +33,6 @@ pub struct ReplicaStore<'a> {
     pub(crate) broker: &'a Broker,
 }
 
-impl Broker {
-    /// The copies that this node keeps of other nodes' topics.
-    pub const fn replicas(&self) -> ReplicaStore<'_> {
-        ReplicaStore { broker: self }
-    }
-}
-
 impl<'a> ReplicaStore<'a> {
     /// Write records that another node wants kept, and wake `signal` afterwards.
     pub fn keep(&self, incoming: ReplicaRecords, signal: &Arc<Signal>) -> Ticket {
@@ -260,6 +253,11 @@ impl<'a> ReplicaStore<'a> {
 }
 
 impl Broker {
+    /// The copies that this node keeps of other nodes' topics.
+    pub const fn replicas(&self) -> ReplicaStore<'_> {
+        ReplicaStore { broker: self }
+    }
+
     /// What this node stores of a topic, to read from: its own messages, and a snapshot of each replica's.
     pub fn stored_parts(&self, name: &TopicName) -> Vec<Arc<Topic>> {
         let keys = self.replicas().owners().into_iter().filter_map(|owner| TopicKey::replica(owner, name));

@@ -60,6 +60,11 @@ pub(crate) fn hull(ranges: impl Iterator<Item = (u64, u64)>) -> (u64, u64) {
 }
 
 impl Topic {
+    /// Begins and ends a topic's channels at positions or times that the cluster has decided.
+    pub const fn boundaries(self: &Arc<Self>) -> Boundaries<'_> {
+        Boundaries { topic: self }
+    }
+
     /// The channel of this name, or with `None` all of them.
     pub fn channels_named(&self, name: Option<&ChannelName>) -> Vec<Arc<Channel>> {
         name.map_or_else(|| self.channels(), |name| self.channel(name.as_str()).into_iter().collect())
@@ -284,13 +289,6 @@ impl Positions<'_> {
 #[derive(Debug, Clone, Copy)]
 pub struct Boundaries<'a> {
     pub(crate) topic: &'a Arc<Topic>,
-}
-
-impl Topic {
-    /// Begins and ends a topic's channels at positions or times that the cluster has decided.
-    pub const fn boundaries(self: &Arc<Self>) -> Boundaries<'_> {
-        Boundaries { topic: self }
-    }
 }
 
 impl Boundaries<'_> {

@@ -105,13 +105,6 @@ pub struct History<'a> {
     pub(crate) topic: &'a Topic,
 }
 
-impl Topic {
-    /// Picks stored messages of a topic, for a channel to skip or to deliver again.
-    pub const fn history(&self) -> History<'_> {
-        History { topic: self }
-    }
-}
-
 impl History<'_> {
     /// Have a channel drop the selected messages, except those that a consumer has. With `dry`, only count them.
     ///
@@ -489,6 +482,11 @@ impl History<'_> {
 }
 
 impl Topic {
+    /// Picks stored messages of a topic, for a channel to skip or to deliver again.
+    pub const fn history(&self) -> History<'_> {
+        History { topic: self }
+    }
+
     /// Give a new channel the history with which its policy has it begin: what was published before number `end`. A crash at
     /// this moment may lose that.
     pub(crate) fn begin_in_the_past(self: &Arc<Self>, channel: &Arc<Channel>, end: u64) {

@@ -30,13 +30,6 @@ pub struct Replicated<'a> {
     pub(crate) topic: &'a Topic,
 }
 
-impl Topic {
-    /// What replication asks of a topic, and does to it.
-    pub const fn replication(&self) -> Replicated<'_> {
-        Replicated { topic: self }
-    }
-}
-
 impl Replicated<'_> {
     /// The replays that its channels have heard of.
     pub(crate) fn known_replays(&self) -> ByChannel {
@@ -246,6 +239,11 @@ impl Replicated<'_> {
 }
 
 impl Topic {
+    /// What replication asks of a topic, and does to it.
+    pub const fn replication(&self) -> Replicated<'_> {
+        Replicated { topic: self }
+    }
+
     /// Create a channel that another node remembers, unless it exists. This does not undo a deletion in the mesh.
     pub fn restore_channel(self: &Arc<Self>, name: &ChannelName) {
         let mut core = self.core.lock();
