@@ -16,6 +16,7 @@
 //! | `node/mesh/replication/control/src/inbound.rs`, `Offer::owners` | It offers several owners on one stream to such a peer |
 //! | `node/mesh/relay/src/resume/messages.rs` | It may open a link without `listening` |
 //! | `node/api/rest`, `only` in the responses of `/messages` | Its commands fail without it |
+//! | `node/ops/watch/src/watch/tiles.rs`, `lacks_nodes` | Its wall may stay open through an upgrade, and reads this |
 //! | `sim/plans/src/plan/homes.rs`, `sim/plans/src/audit/departures.rs` | The checks expect less of a plan that has its binary |
 //! | `node/cli/tools/src/operate/upgrade.rs` | `bruit config check` asks it what the upgrade changes |
 //! | `node/settings/src/auth.rs`, `take_removed` | It has settings that are now refused with their remedy |

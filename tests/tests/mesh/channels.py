@@ -3,7 +3,7 @@
 import signal
 import unittest
 
-from harness import TIMEOUT, Case, Node, request, until
+from harness import BRUIT, TIMEOUT, Case, Node, request, until
 
 
 def holders(asked: Node, channel: str) -> set[str]:

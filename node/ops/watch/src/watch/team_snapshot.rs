@@ -7,7 +7,8 @@ use bruit_policy::{Policies, Policy};
 
 use super::{
     findings::{Finding, Severity, State},
-    report::{NodeReport, Sums},
+    report::{Backlog, NodeReport, Sums},
+    rows::TopicRow,
     snapshot::Snapshot,
     team::Team,
 };
@@ -25,11 +26,35 @@ impl NodeReport {
             it.change.as_ref().is_some_and(|change| team.has_change(&it.topic, &it.channel, change))
         });
         self.events = self.events.iter().filter_map(|event| team.event(event)).collect();
-        // Sums of all queues would tell a team of those of others.
         if !self.is_for_team {
-            (self.pasts, self.tiles) = Default::default();
-            (self.sums, self.backlog, self.host.charted_ms) = (Sums::default(), None, Some(0));
+            self.sum_own_topics();
         }
+    }
+
+    /// A node sends the sums of all queues if the team has too many patterns to be [named](Team::query). Those would tell it of
+    /// other teams, so the topics on the screen are all that there is to go by.
+    fn sum_own_topics(&mut self) {
+        (self.pasts, self.tiles) = Default::default();
+        (self.sums, self.host.charted_ms) = (Sums::default(), Some(0));
+        self.topics.iter().for_each(|row| self.sums.add(&sums_of(row)));
+
+        let dead: u64 = self.letters.iter().map(|queue| queue.count).sum();
+        let waiting = self.sums.waiting.saturating_sub(dead);
+        self.backlog = Some(Backlog { waiting, change_per_s: self.sums.change_per_s, waited: Vec::new() });
+    }
+}
+
+fn sums_of(topic: &TopicRow) -> Sums {
+    let channels = || topic.channels.iter();
+    Sums {
+        published_per_s: topic.published_per_s,
+        finished_per_s: channels().map(|it| it.finished_per_s.unwrap_or(it.out_per_s)).sum(),
+        waiting: topic.waiting,
+        in_flight: channels().map(|it| it.in_flight).sum(),
+        deferred: channels().map(|it| it.deferred).sum(),
+        connections: channels().map(|it| it.consumers).sum(),
+        published: topic.published.clone(),
+        ..Sums::default()
     }
 }
 
@@ -93,5 +118,30 @@ impl Snapshot {
             })
         };
         patterns.into_iter().filter(|pattern| !team.owns(pattern, "")).filter_map(finding).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_team_gets_its_own_totals_also_from_a_node_that_has_summed_all_queues() {
+        let grant = json!({ "ttl": 60, "authorizations": [{ "topic": "^shop", "channels": [".*"], "permissions": ["manage"] }] });
+        let team = Team::parse(&grant.to_string()).unwrap();
+        let totals = |is_for_team| {
+            let topic = |name, waiting| json!({ "topic": name, "waiting": waiting, "channels": [{ "channel": "c", "waiting": waiting }] });
+            let topics = [topic("shop", 7), topic("hr", 90)];
+            let report = json!({
+                "is_for_team": is_for_team, "topics": topics, "sums": { "waiting": 97 }, "backlog": { "waiting": 97 },
+            });
+            let mut report: NodeReport = serde_json::from_value(report).unwrap();
+            report.restrict(&team);
+            (report.sums.waiting, report.backlog.map(|it| it.waiting))
+        };
+        assert_eq!(totals(false), (7, Some(7)));
+        assert_eq!(totals(true), (97, Some(97)), "a team's own sums may cover more than the screen");
     }
 }

@@ -28,6 +28,8 @@ pub struct Tiles {
     /// From when on messages were to be counted, and from when on the counts lack nothing.
     pub(super) since_ms: u64,
     pub(super) counted_from_ms: u64,
+    /// Always false. A page that the last release has served takes every figure for partial without it.
+    pub(super) lacks_nodes: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
