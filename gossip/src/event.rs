@@ -53,11 +53,9 @@ impl About {
         addresses.map(|address| (address.as_str(), self.tcp_port))
     }
 
-    /// Whether this is a node of one of the releases 0.1.0 to 0.6.0, which are [turned away](Outdated).
+    /// Whether this is a node whose version is [turned away](Outdated).
     pub(crate) fn is_outdated(&self) -> bool {
-        let minor =
-            self.version.strip_prefix("0.").and_then(|rest| rest.split_once('.')?.0.parse::<u32>().ok());
-        self.registered_from.is_none() && matches!(minor, Some(1..=6))
+        self.registered_from.is_none() && crate::too_old(&self.version).is_some()
     }
 }
 

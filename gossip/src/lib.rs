@@ -63,7 +63,7 @@ pub use interest::{ChannelHash, Interest};
 pub use keyring::{Fingerprint, InvalidFingerprint, KEYS_MAX, Keyring, KeyringError};
 pub use mesh::{
     CallsElsewhere, Excerpt, ExchangeError, FORGET_AFTER_MAX, Mesh, Outdated, REMEMBERED, Setup,
-    answered_identity, ask_identity, asked_identity,
+    answered_identity, ask_identity, asked_identity, too_old,
 };
 pub use peer::Peer;
 pub use profile::Profile;

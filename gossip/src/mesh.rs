@@ -44,7 +44,7 @@ pub use exchange::ExchangeError;
 use foca::{Foca, Incarnation, NoCustomBroadcast, State};
 pub use forgetting::FORGET_AFTER_MAX;
 pub use lives::{answered_identity, ask_identity, asked_identity};
-pub use outdated::Outdated;
+pub use outdated::{Outdated, too_old};
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use crate::{

@@ -3,8 +3,7 @@
 //! A node announces its capabilities in its status. Code asks for one, and never for a version.
 //!
 //! **Once no member can run 0.7.0,** move the bits of [`Capability`] into [`COMMON`], and delete what the compiler then names. Raise
-//! the version in `About::is_outdated` (`gossip/src/event.rs`), and in the remedy of `gossip/src/mesh/outdated.rs`. These can go
-//! too, although they ask for no capability:
+//! the versions in `gossip/src/mesh/outdated.rs`. These can go too, although they ask for no capability:
 //!
 //! | where | what 0.7.0 does |
 //! |---|---|

@@ -30,12 +30,22 @@ pub struct Outdated {
 impl fmt::Display for Outdated {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { peer: Peer { id, gossip, .. }, hostname, version } = self;
-        write!(
-            f,
-            "node {id} on {hostname} at {gossip} is turned away, since it runs bruit {version}, which is too old for this mesh. \
-             Upgrade it to 0.7.0 first, or stop all nodes and upgrade them together"
-        )
+        write!(f, "node {id} on {hostname} at {gossip} is turned away, since it {}", remedy(version))
     }
+}
+
+/// If a node of this `version` is turned away: the end of a sentence about it that says why, and what to do. Those are the
+/// releases 0.1.0 to 0.6.0.
+#[must_use]
+pub fn too_old(version: &str) -> Option<String> {
+    let minor = version.strip_prefix("0.")?.split_once('.')?.0.parse::<u32>().ok()?;
+    (1..=6).contains(&minor).then(|| remedy(version))
+}
+
+fn remedy(version: &str) -> String {
+    format!(
+        "runs bruit {version}, which is too old for this mesh. Upgrade it to 0.7.0 first, or stop all nodes and upgrade them together"
+    )
 }
 
 /// Each with the time at which it was turned away. They outlast their members, or each would join again once it is forgotten.

@@ -33,6 +33,7 @@ class TooOld(Case):
         nodes[0] = self.run_node(0, BRUIT)
         nodes[0].says(REMEDY)
         self.wait_for_members(nodes[:1])
+        self.start(BRUIT, "doctor", "--node", nodes[0].address()).says(REMEDY)
 
         for node in nodes:
             self.assertEqual(node.stop(), 0)

@@ -130,13 +130,19 @@ async fn join_one(http: &Http, peer: &Endpoint) -> anyhow::Result<bool> {
         answer["addresses"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let deadline = Instant::now() + ANSWER;
     loop {
-        let now = alive(&members(http).await?);
+        let known = members(http).await?;
+        let now = alive(&known);
         // The mesh may know a node under another address than the one given.
         if now.iter().any(|address| addresses.contains(address.as_str()) || !before.contains(address)) {
             say!("{peer} is in the mesh, which has {} nodes alive", now.len() + 1);
             return Ok(true);
         }
         if Instant::now() >= deadline {
+            // Only now, since a node that was just upgraded is still listed with its former version at first.
+            if let Some(why) = too_old(&known, &addresses) {
+                remark!("bruit: {peer} {why}");
+                return Ok(false);
+            }
             remark!(
                 "bruit: nobody responds at {peer} within {} s; the node goes on trying. Is the address right (nodes \
                  usually meet at port {GOSSIP_PORT}), is UDP let through, and do both have the same --cluster-name \
@@ -156,9 +162,30 @@ fn alive(members: &Value) -> BTreeSet<String> {
     alive.filter_map(|member| member["gossip_address"].as_str().map(str::to_owned)).collect()
 }
 
+/// Why the member at one of these addresses is turned away, if it is.
+fn too_old(members: &Value, addresses: &BTreeSet<&str>) -> Option<String> {
+    let is_there =
+        |member: &&Value| member["gossip_address"].as_str().is_some_and(|it| addresses.contains(it));
+    members["members"]
+        .as_array()?
+        .iter()
+        .filter(is_there)
+        .find_map(|it| bruit_gossip::too_old(it["version"].as_str()?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_version_of_the_peer_that_was_named_counts() {
+        let members = serde_json::json!({ "members": [
+            { "gossip_address": "a:1", "version": "0.6.0" },
+            { "gossip_address": "b:1", "version": "0.7.0" },
+        ] });
+        assert!(too_old(&members, &["a:1"].into()).is_some_and(|why| why.contains("0.7.0 first")));
+        assert_eq!(too_old(&members, &["b:1", "c:1"].into()), None);
+    }
 
     #[test]
     fn leaving_says_which_messages_it_cuts_off() {

@@ -83,15 +83,25 @@ pub async fn ask(settings: &Settings) -> anyhow::Result<Asked> {
 
 async fn ask_at(http: &Http, upgraded: &Upgraded<'_>) -> Asked {
     let Ok(info) = http.get("/info").await else { return Asked::Nobody(http.server().to_string()) };
-    let warnings = async {
-        match info.json()?["bruit_version"].as_str().is_some_and(is_older) {
-            true => warnings(http, upgraded).await,
-            false => Ok(Vec::new()),
+    let mut all = Vec::new();
+    let checked = async {
+        let info = info.json()?;
+        let version = info["bruit_version"].as_str().unwrap_or_default();
+        if bruit_gossip::too_old(version).is_some() {
+            all.push(format!(
+                "the running node is of bruit {version}, and this version turns such peers away. Upgrade its mesh to 0.7.0 \
+                 first, or stop all nodes and upgrade them together"
+            ));
         }
+        if is_older(version) {
+            all.extend(warnings(http, upgraded).await?);
+        }
+        anyhow::Ok(())
     };
-    Asked::Warnings(warnings.await.unwrap_or_else(|error| {
-        vec![format!("the running node's policies were not checked for the upgrade: {error}")]
-    }))
+    if let Err(error) = checked.await {
+        all.push(format!("the running node's policies were not checked for the upgrade: {error}"));
+    }
+    Asked::Warnings(all)
 }
 
 /// Whether a version is 0.7 or earlier.
@@ -225,6 +235,15 @@ mod tests {
             Asked::Warnings(warnings) => warnings,
             Asked::Nobody(_) => panic!("the node has responded"),
         }
+    }
+
+    #[tokio::test]
+    async fn a_node_that_is_too_old_for_a_rolling_upgrade_is_named() {
+        let of = async |version: &str| {
+            warnings_of(&[(200, json!({"bruit_version": version})), (200, json!({"policies": []}))]).await
+        };
+        assert!(of("0.6.0").await.concat().contains("0.7.0 first, or stop all nodes"));
+        assert!(of("0.7.0").await.is_empty());
     }
 
     #[tokio::test]

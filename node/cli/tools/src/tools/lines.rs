@@ -35,6 +35,8 @@ pub(crate) struct Chunk {
     pub(crate) was_joined: bool,
     /// The first line of a text with NUL or a lone `\r` in it, and that byte.
     pub(crate) odd: Option<(u64, u8)>,
+    /// The first line of a text in UTF-16 with U+FFFD, which the decoder puts in place of what is broken.
+    pub(crate) replaced: Option<u64>,
 }
 
 /// A line that no node takes.
@@ -108,12 +110,19 @@ impl Chunk {
         })
     }
 
+    fn find_replaced(&self) -> Option<u64> {
+        self.mark.filter(|encoding| *encoding != encoding_rs::UTF_8)?;
+        let at = memchr::memmem::find(&self.bytes, "\u{fffd}".as_bytes())?;
+        self.lines.iter().find(|line| line.range.contains(&at)).map(|line| line.number)
+    }
+
     /// Take over what was noticed about the lines before these.
     pub(crate) fn follow(&mut self, earlier: &Self) {
         self.was_stripped |= earlier.was_stripped;
         self.was_joined |= earlier.was_joined;
         self.foreign = earlier.foreign.or(self.foreign);
         self.odd = earlier.odd.or(self.odd);
+        self.replaced = earlier.replaced.or(self.replaced);
     }
 
     /// Whether all lines are removed.
@@ -140,6 +149,7 @@ pub(crate) fn read(source: impl Read, format: Format, chunks: &mpsc::Sender<io::
             chunk.mark = mark;
             chunk.foreign = chunk.find_foreign();
             chunk.odd = chunk.find_odd();
+            chunk.replaced = chunk.find_replaced();
         }
         let is_over = outcome.is_err();
         if chunks.blocking_send(outcome).is_err() || is_over {
@@ -316,6 +326,17 @@ mod tests {
     fn broken_utf16_is_replaced() {
         let lines = formatted(b"\xff\xfea\0\x3d\xd8\n\0b", 100, Format { is_text: true, ..PLAIN });
         assert_eq!(lines, [(1, "a\u{fffd}".to_owned()), (2, "\u{fffd}".to_owned())]);
+    }
+
+    #[test]
+    fn the_first_line_with_a_replacement_is_noted_only_in_utf16() {
+        let noted = |text: &[u8]| {
+            let (chunks, mut received) = mpsc::channel(8);
+            read(text, Format { is_text: true, ..PLAIN }, &chunks);
+            std::iter::from_fn(|| received.try_recv().ok()).find_map(|chunk| chunk.unwrap().replaced)
+        };
+        assert_eq!(noted(b"\xff\xfea\0\n\0x"), Some(2));
+        assert_eq!([noted(b"\xff\xfea\0\n\0"), noted("\u{feff}\u{fffd}\n".as_bytes())], [None; 2]);
     }
 
     #[test]

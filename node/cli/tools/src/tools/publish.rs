@@ -332,6 +332,11 @@ impl Publisher {
             };
             remark!("bruit: {source} is published as it is, but line {line} has {what}");
         }
+        if let Some(line) = self.chunk.replaced {
+            remark!(
+                "bruit: line {line} of {source} is published with U+FFFD, which stands for broken UTF-16: is the text cut off?"
+            );
+        }
         if let Some(foreign) = self.chunk.foreign {
             remark!("bruit: {source} is published as it is, but {foreign}");
         }

@@ -39,7 +39,7 @@ pub struct Stored {
     pub is_saved: bool,
 }
 
-/// See [`MeshPolicies::store_defaults`](crate::MeshPolicies::store_defaults)](crate::MeshPolicies::store_defaults).
+/// See [`MeshPolicies::store_defaults`](crate::MeshPolicies::store_defaults).
 pub(crate) async fn store(changes: &Changes, settings: &[Setting], by: &str, how: Declaring) -> Stored {
     // Under one lock, so that no other declaration comes between the comparison and the write.
     let stored = changes.core.with_mesh(|mesh, now| {

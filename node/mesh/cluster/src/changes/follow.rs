@@ -78,7 +78,7 @@ fn channel_names(topic: &Topic) -> Vec<Name> {
         .collect()
 }
 
-/// See [`Names::catch_up_copy`](crate::Names::catch_up_copy)](crate::Names::catch_up_copy).
+/// See [`Names::catch_up_copy`](crate::Names::catch_up_copy).
 pub(crate) fn catch_up_copy(changes: &Arc<Changes>, copy: &Arc<Topic>) -> bool {
     let topic = copy.name();
     for name in [Name::topic(topic.clone())].into_iter().chain(channel_names(copy)) {
@@ -96,7 +96,7 @@ pub(crate) fn catch_up_copy(changes: &Arc<Changes>, copy: &Arc<Topic>) -> bool {
     true
 }
 
-/// See [`Names::begins_behind`](crate::Names::begins_behind)](crate::Names::begins_behind).
+/// See [`Names::begins_behind`](crate::Names::begins_behind).
 pub(crate) fn begins_behind(core: &Core, topic: &TopicName, channel: &ChannelName, owner: NodeId) -> bool {
     let is_news = |channel: &ChannelName| {
         let name = Name::channel(topic.clone(), channel.clone());

@@ -42,7 +42,7 @@ impl LateRoutes {
     }
 }
 
-/// See [`MeshPolicies::late_routes`](crate::MeshPolicies::late_routes)](crate::MeshPolicies::late_routes).
+/// See [`MeshPolicies::late_routes`](crate::MeshPolicies::late_routes).
 pub(crate) fn due(changes: &Changes, configured: &[Policy]) -> Option<LateRoutes> {
     // Under the lock, so that the view has exactly these changes.
     let list = changes.route_changes.lock();
@@ -72,7 +72,7 @@ pub(crate) fn due(changes: &Changes, configured: &[Policy]) -> Option<LateRoutes
     Some(LateRoutes { sources, periods, count })
 }
 
-/// See [`MeshPolicies::finish_late_routes`](crate::MeshPolicies::finish_late_routes)](crate::MeshPolicies::finish_late_routes).
+/// See [`MeshPolicies::finish_late_routes`](crate::MeshPolicies::finish_late_routes).
 pub(crate) fn finish(changes: &Changes, routes: &LateRoutes) {
     changes.route_changes.lock().finish(routes.count);
     changes.core.saves.ask();

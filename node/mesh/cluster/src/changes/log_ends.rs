@@ -14,7 +14,7 @@ const RESTART_MAX: u64 = 60_000;
 /// For how much longer than its messages an end is remembered, ms.
 const REMEMBERED: u64 = 30 * 86_400_000;
 
-/// See [`Notes::note_log_ends`](crate::Notes::note_log_ends)](crate::Notes::note_log_ends).
+/// See [`Notes::note_log_ends`](crate::Notes::note_log_ends).
 pub(crate) async fn note(changes: &Arc<Changes>, topics: Vec<Arc<Topic>>) {
     let core = &changes.core;
     let policies = core.broker.policies();
@@ -40,7 +40,7 @@ pub(crate) async fn note(changes: &Arc<Changes>, topics: Vec<Arc<Topic>>) {
     }
 }
 
-/// See [`Notes::note_ends_of_absent_owners`](crate::Notes::note_ends_of_absent_owners)](crate::Notes::note_ends_of_absent_owners).
+/// See [`Notes::note_ends_of_absent_owners`](crate::Notes::note_ends_of_absent_owners).
 pub(crate) async fn note_for_absent_owners(changes: &Arc<Changes>) {
     let core = &changes.core;
     loop {

@@ -16,7 +16,7 @@ use crate::{
     transport::quic::STEP,
 };
 
-/// See [`Members::has_unshared_changes`](crate::Members::has_unshared_changes)](crate::Members::has_unshared_changes).
+/// See [`Members::has_unshared_changes`](crate::Members::has_unshared_changes).
 pub(crate) fn has_unshared_changes(membership: &Membership) -> bool {
     let core = &membership.core;
     let view = core.view();
@@ -36,7 +36,7 @@ fn seeks_mesh(membership: &Membership) -> bool {
     !membership.has_settled() && (is_new || misses_member)
 }
 
-/// See [`Members::exchange_catalogues`](crate::Members::exchange_catalogues)](crate::Members::exchange_catalogues).
+/// See [`Members::exchange_catalogues`](crate::Members::exchange_catalogues).
 pub(crate) async fn exchange(changes: &Changes) -> bool {
     let core = &changes.core;
     let Some(peer) = partner(&changes.membership, &core.view()) else { return false };
@@ -45,7 +45,7 @@ pub(crate) async fn exchange(changes: &Changes) -> bool {
     matches!(core.patience(peer.id, ask::NORMAL).wait_for(exchanging).await, Ok(Ok(true)))
 }
 
-/// See [`Members::follow_catalogue`](crate::Members::follow_catalogue)](crate::Members::follow_catalogue).
+/// See [`Members::follow_catalogue`](crate::Members::follow_catalogue).
 pub(crate) async fn follow(changes: &Changes) -> bool {
     changes.follow_news().await;
     timeout(STEP, changes.follow_policies()).await.is_ok() && changes.has_caught_up()

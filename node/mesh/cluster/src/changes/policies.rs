@@ -210,7 +210,7 @@ pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Ite
     configured.iter().filter(|policy| view.policy(&policy.pattern, &policy.key).is_none())
 }
 
-/// See [`MeshPolicies::hear_policies`](crate::MeshPolicies::hear_policies)](crate::MeshPolicies::hear_policies).
+/// See [`MeshPolicies::hear_policies`](crate::MeshPolicies::hear_policies).
 pub(crate) async fn hear(changes: &Arc<Changes>, exit: &Exiting) {
     let core = &changes.core;
     let commits = core.broker.commits();

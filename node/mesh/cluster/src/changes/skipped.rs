@@ -10,7 +10,7 @@ use super::{Changes, barrier::commands::spread};
 /// For how many channels a node does that. Each takes a note on every node.
 const CHANNELS_MAX: usize = 1024;
 
-/// See [`Notes::note_skipped`](crate::Notes::note_skipped)](crate::Notes::note_skipped).
+/// See [`Notes::note_skipped`](crate::Notes::note_skipped).
 pub(crate) async fn note(changes: &Arc<Changes>) {
     let core = &changes.core;
     let mut skipped = Vec::new();

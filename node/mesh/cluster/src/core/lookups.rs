@@ -28,7 +28,7 @@ impl Core {
         self.state.lock().mesh.made_ms(name).is_some()
     }
 
-    /// See [`Questions::absent`](crate::Questions::absent)](crate::Questions::absent).
+    /// See [`Questions::absent`](crate::Questions::absent).
     pub(crate) fn absent<'v>(&self, view: &'v View, topic: &str, channel: Option<&str>) -> Vec<&'v Member> {
         if view.members().iter().all(Member::is_live) {
             return Vec::new();

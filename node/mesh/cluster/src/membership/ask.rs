@@ -170,7 +170,7 @@ impl Who<'_> {
     }
 }
 
-/// See [`Members::name`](crate::Members::name)](crate::Members::name).
+/// See [`Members::name`](crate::Members::name).
 pub(crate) fn own_name(core: &Core) -> NodeName {
     let view = core.view();
     view.member(view.me()).map_or(NodeName { node: view.me(), host: String::new() }, NodeName::of)
@@ -199,7 +199,7 @@ pub(crate) async fn ask_and_read<T>(
     answers
 }
 
-/// See [`Questions::ask_raw`](crate::Questions::ask_raw)](crate::Questions::ask_raw).
+/// See [`Questions::ask_raw`](crate::Questions::ask_raw).
 pub(crate) async fn ask_raw(
     membership: &Arc<Membership>,
     peers: Vec<Peer>,

@@ -17,7 +17,7 @@ use crate::{
 /// Is told of the invitations of a peer.
 pub(crate) type Invitee = Box<dyn Fn(NodeId, Vec<Invitation>) + Send + Sync>;
 
-/// See [`Transport::invite`](crate::Transport::invite)](crate::Transport::invite).
+/// See [`Transport::invite`](crate::Transport::invite).
 pub(crate) async fn send(core: &Core, peer: &Peer, invitations: &[Invitation]) -> io::Result<()> {
     let turn = core.pacing.turn(Work::Invitation, peer).await;
     for invitations in invitations.chunks(INVITATIONS_MAX) {

@@ -52,7 +52,7 @@ pub(crate) fn admits(
     verdict == Verdict::Admit
 }
 
-/// See [`Members::probation`](crate::Members::probation)](crate::Members::probation).
+/// See [`Members::probation`](crate::Members::probation).
 pub(crate) fn report(core: &Core) -> Option<(Duration, String)> {
     let (view, now) = (core.view(), core.now());
     let peer = view.members().iter().find(|it| it.state == MemberState::Alive && it.peer.id != view.me());

@@ -55,7 +55,7 @@ pub struct Obstacle {
 /// What [`run`] has found last.
 pub(crate) type Latest = Mutex<Option<Obstacle>>;
 
-/// See [`Members::obstacle`](crate::Members::obstacle)](crate::Members::obstacle).
+/// See [`Members::obstacle`](crate::Members::obstacle).
 pub(crate) fn current(membership: &Membership) -> Option<Obstacle> {
     let core = &membership.core;
     if !seeds::is_alone(core) || membership.has_left() {
@@ -76,7 +76,7 @@ pub(crate) fn current(membership: &Membership) -> Option<Obstacle> {
     })
 }
 
-/// See [`Members::wrong_address`](crate::Members::wrong_address)](crate::Members::wrong_address).
+/// See [`Members::wrong_address`](crate::Members::wrong_address).
 pub(crate) fn wrong_address(core: &Core) -> Option<(Duration, String)> {
     let now = core.now();
     let CallsElsewhere { caller, called, first, .. } = core.state.lock().mesh.calls_elsewhere(now)?;

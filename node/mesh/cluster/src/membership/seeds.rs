@@ -205,12 +205,12 @@ pub(crate) fn rejoin(membership: &Membership) {
     membership.seeds.woken.notify_one();
 }
 
-/// See [`Members::has_started`](crate::Members::has_started)](crate::Members::has_started).
+/// See [`Members::has_started`](crate::Members::has_started).
 pub(crate) fn has_started(membership: &Membership) -> bool {
     membership.has_settled() || membership.core.now().elapsed >= JOINING_MAX
 }
 
-/// See [`Members::expected_members`](crate::Members::expected_members)](crate::Members::expected_members).
+/// See [`Members::expected_members`](crate::Members::expected_members).
 pub(crate) fn expected_members(membership: &Membership) -> BTreeSet<NodeId> {
     let core = &membership.core;
     if core.now().elapsed >= recall::PATIENCE {

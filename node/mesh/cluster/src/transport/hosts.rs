@@ -40,7 +40,7 @@ impl Hosts {
         Some(host_in(&view, node).or_else(remembered)?.replace(char::is_control, ""))
     }
 
-    /// See [`Members::label`](crate::Members::label)](crate::Members::label).
+    /// See [`Members::label`](crate::Members::label).
     pub(crate) fn label(&self, node: NodeId) -> String {
         self.of(node).map_or_else(|| node.to_string(), |host| format!("{host} ({node})"))
     }

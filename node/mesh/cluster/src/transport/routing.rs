@@ -31,7 +31,7 @@ const OVER_QUIC_MAX: usize = 256;
 /// When a busy stream tries again to move.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// See [`Transport::open_bulk`](crate::Transport::open_bulk)](crate::Transport::open_bulk).
+/// See [`Transport::open_bulk`](crate::Transport::open_bulk).
 pub(crate) async fn open(
     trunks: &Arc<Trunks>,
     distances: &Distances,

@@ -73,7 +73,7 @@ impl Missing {
     }
 }
 
-/// See [`Names::establish`](crate::Names::establish)](crate::Names::establish).
+/// See [`Names::establish`](crate::Names::establish).
 pub(crate) async fn establish(
     changes: &Arc<Changes>,
     name: &Name,
@@ -92,7 +92,7 @@ pub(crate) async fn establish(
     .await
 }
 
-/// See [`Names::consult`](crate::Names::consult)](crate::Names::consult).
+/// See [`Names::consult`](crate::Names::consult).
 pub(crate) async fn consult(changes: &Arc<Changes>, name: &Name) -> bool {
     let (shared, name) = (Arc::clone(changes), name.clone());
     let asked = detached(&changes.core, async move {
@@ -107,7 +107,7 @@ pub(crate) async fn consult(changes: &Arc<Changes>, name: &Name) -> bool {
     asked.await.unwrap_or(false)
 }
 
-/// See [`Names::run_removal`](crate::Names::run_removal)](crate::Names::run_removal).
+/// See [`Names::run_removal`](crate::Names::run_removal).
 pub(crate) async fn run_removal(
     changes: &Arc<Changes>,
     name: &Name,
@@ -123,7 +123,7 @@ pub(crate) async fn run_removal(
     .await
 }
 
-/// See [`Names::delete_with_last_channels`](crate::Names::delete_with_last_channels)](crate::Names::delete_with_last_channels).
+/// See [`Names::delete_with_last_channels`](crate::Names::delete_with_last_channels).
 pub(crate) async fn delete_with_last_channels(
     changes: &Arc<Changes>,
     topic: &TopicName,
@@ -142,7 +142,7 @@ pub(crate) async fn delete_with_last_channels(
     .await
 }
 
-/// See [`MeshPolicies::spread_policies`](crate::MeshPolicies::spread_policies)](crate::MeshPolicies::spread_policies).
+/// See [`MeshPolicies::spread_policies`](crate::MeshPolicies::spread_policies).
 pub(crate) async fn spread_policies(changes: &Arc<Changes>, policies: &[(&str, &str)]) -> Vec<Missing> {
     if policies.is_empty() {
         return Vec::new();
@@ -154,7 +154,7 @@ pub(crate) async fn spread_policies(changes: &Arc<Changes>, policies: &[(&str, &
     await_followers(changes, round).await.into_iter().chain(unreached).collect()
 }
 
-/// See [`Notes::have_others_save`](crate::Notes::have_others_save)](crate::Notes::have_others_save).
+/// See [`Notes::have_others_save`](crate::Notes::have_others_save).
 pub(crate) async fn have_others_save(changes: &Arc<Changes>) {
     // The replicas have just got the finished messages, and had no use for this before.
     let rounds =

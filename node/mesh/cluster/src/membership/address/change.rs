@@ -19,7 +19,7 @@ const CHECK: Duration = Duration::from_secs(1);
 /// How long the preferred address family may lag behind the other one while the network comes up.
 const SETTLE: Duration = Duration::from_secs(10);
 
-/// See [`Members::better_address`](crate::Members::better_address)](crate::Members::better_address).
+/// See [`Members::better_address`](crate::Members::better_address).
 pub(crate) async fn better_address(membership: &Membership, mut current: Choice) -> Choice {
     let (net, wanted) = (&*membership.core.env.net, current.wanted);
     if current.basis == Basis::Given {

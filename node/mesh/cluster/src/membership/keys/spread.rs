@@ -26,7 +26,7 @@ const AT_ONCE: usize = 64;
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(6);
 
-/// See [`ClusterKeys::keys_offer`](crate::ClusterKeys::keys_offer)](crate::ClusterKeys::keys_offer).
+/// See [`ClusterKeys::keys_offer`](crate::ClusterKeys::keys_offer).
 pub(crate) fn offer(membership: &Membership) -> Result<Offer, Refusal> {
     let core = &membership.core;
     if core.state.lock().keyring.is_open() {
@@ -36,7 +36,7 @@ pub(crate) fn offer(membership: &Membership) -> Result<Offer, Refusal> {
     Ok(Offer { challenge, cluster: core.config.cluster_name.clone() })
 }
 
-/// See [`ClusterKeys::keys_request`](crate::ClusterKeys::keys_request)](crate::ClusterKeys::keys_request).
+/// See [`ClusterKeys::keys_request`](crate::ClusterKeys::keys_request).
 pub(crate) async fn carry_out(membership: &Arc<Membership>, request: &[u8]) -> Result<SealedAnswer, Refusal> {
     let membership = Arc::clone(membership);
     let keyring = membership.core.state.lock().keyring.clone();

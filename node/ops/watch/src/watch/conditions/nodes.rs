@@ -46,7 +46,11 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
             .map(|(host, messages)| format!(" {host} serves its {} unread messages.", count(messages)));
         let (served, age) = (served.unwrap_or_default(), Some(mesh.age(node)));
         let is_going = node.temporary_ms.filter(|limit| mesh.age(node) < limit + FORGETTING_MS);
-        if let Some(limit_ms) = is_going {
+        if let Some(why) = bruit_gossip::too_old(&node.version).filter(|_| node.state == "down") {
+            // It may well be running, so neither starting it again nor forgetting it would help.
+            let says = format!("is down or turned away: it {why}.{served}");
+            outcome.findings.push(node.finding(Severity::Bad, "down", says, age));
+        } else if let Some(limit_ms) = is_going {
             // Such hosts go all the time. Other conditions fail if their messages are in danger.
             let (kind, how) =
                 if node.state == "down" { ("down", "is down") } else { ("stopped", "has left") };

@@ -41,6 +41,20 @@ fn codes(mesh: &Snapshot) -> Vec<&'static str> {
 }
 
 #[test]
+fn a_node_that_is_too_old_gets_the_remedy_for_that() {
+    let says = |version: &str| {
+        let node = NodeRow { version: version.to_owned(), ..absent("down", 60_000) };
+        told(&checked(|mesh| mesh.nodes.push(node))).remove(0)
+    };
+    assert_eq!(
+        says("0.6.0"),
+        "h3 is down or turned away: it runs bruit 0.6.0, which is too old for this mesh. Upgrade it to 0.7.0 first, or stop all \
+         nodes and upgrade them together."
+    );
+    assert!(says("0.7.0").starts_with("h3 is down. Start it again"));
+}
+
+#[test]
 fn every_condition_holds_in_a_mesh_that_is_well() {
     let mesh = checked(|_| {});
     assert_eq!((mesh.conditions.len(), broken(&mesh), codes(&mesh)), (CONDITIONS.len(), vec![], vec![]));
