@@ -87,10 +87,10 @@ assert.deepEqual(flaws, [])
 await open('overview', [])
 await page.locator('.findings', { hasText: 'till\\u202e7' }).waitFor()
 
-// The last is cut after 64 bytes, which is within a character. `/pub` may keep one name for a whole connection.
+// The second is in Latin-1, which is no UTF-8. The last is cut after 64 bytes, which is within a character. `/pub` may keep one name for a whole connection.
 for (const name of [utf8('shop-köln'), 'shop-zürich', utf8('חנות'), utf8('店'.repeat(30))]) {
   await post('publish?topic=orders', 'x', { 'Bruit-Client': name, 'User-Agent': utf8('bücher/1') })
 }
-await open('clients', ['till\\u202e7', 'shop-köln', 'shop-zürich', 'חנות', /[^店]店{21}bücher/])
+await open('clients', ['till\\u202e7', 'shop-köln', 'shop-z\ufffdrich', 'חנות', /[^店]店{21}bücher/])
 stop()
 await chromium.close()

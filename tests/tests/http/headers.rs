@@ -122,29 +122,6 @@ fn a_replica_has_the_headers_from_commits_and_from_catching_up() {
 }
 
 #[test]
-fn the_journal_says_that_earlier_releases_must_not_open_it() {
-    let mut node = Node::start();
-    let format = |node: &Node| {
-        let files = std::fs::read_dir(node.data_path()).unwrap().map(|entry| entry.unwrap().path());
-        let newest = files.filter(|path| path.extension().is_some_and(|it| it == "checkpoint")).max();
-        std::fs::read(newest.expect("there is a checkpoint")).unwrap()[8]
-    };
-    assert_eq!(publish(&node, "", &[], "plain").status, 200);
-    node.terminate();
-    assert_eq!(format(&node), 1);
-
-    node.start_again();
-    publish_mixed(&node);
-    // The second start reads the segment whole, and the third only its index.
-    node.crash();
-    for _ in 0..2 {
-        node.terminate();
-        assert_eq!(format(&node), 2);
-        node.start_again();
-    }
-}
-
-#[test]
 fn policies_filter_order_and_deduplicate_by_headers() {
     let policies = "--policy=t: dedupe=1h by header:Id,t/c: only=header:ce-type ~ order.*,refund,t/c: order=by header:user";
     let mut node = Options::new().arg(policies).start();

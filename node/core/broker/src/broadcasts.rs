@@ -5,7 +5,7 @@
 
 use bruit_wire::TopicKey;
 
-use crate::{replication::failover::Failovers, topic::Topic};
+use crate::{parts::Failovers, topic::Topic};
 
 /// For how long a consumer may be out of sight, because its node restarts or is cut off.
 const AWAY_MS: u64 = 180_000;

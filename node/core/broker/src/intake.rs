@@ -6,20 +6,7 @@ use bruit_delivery::Signal;
 use bruit_journal::admission::Refused;
 use bruit_wire::{ChannelName, TopicName};
 
-use crate::registry::Broker;
-
-/// Whether the node takes publishes now, and if not, why.
-#[derive(Debug, Clone, Copy)]
-pub struct Intake<'a> {
-    pub(crate) broker: &'a Broker,
-}
-
-impl Broker {
-    /// Whether the node takes publishes now, and if not, why.
-    pub const fn intake(&self) -> Intake<'_> {
-        Intake { broker: self }
-    }
-}
+use crate::parts::Intake;
 
 impl Intake<'_> {
     /// The channels that make their topics refuse publishes, each with how long it has been full.

@@ -6,20 +6,7 @@ use bruit_delivery::queue::leases::{Delivery, Found, Outcome};
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 use tokio::time::timeout;
 
-use crate::{log::commits::STALLED, registry::Broker};
-
-/// Answers to deliveries that come without their consumer.
-#[derive(Debug, Clone, Copy)]
-pub struct Leases<'a> {
-    pub(crate) broker: &'a Broker,
-}
-
-impl Broker {
-    /// Answers to deliveries that come without their consumer.
-    pub const fn leases(&self) -> Leases<'_> {
-        Leases { broker: self }
-    }
-}
+use crate::{log::commits::STALLED, parts::Leases};
 
 impl Leases<'_> {
     /// Act on a worker's answers for deliveries that no client has, and return what became of each. If `takes_late`, an answer

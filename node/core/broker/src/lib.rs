@@ -28,6 +28,7 @@ mod intake;
 mod leases;
 mod log;
 mod opening;
+mod parts;
 mod quarantine;
 mod quotas;
 mod registry;
@@ -62,8 +63,6 @@ pub use self::{
     connections::Connections,
     evictions::Evicted,
     gaps::Gaps,
-    intake::Intake,
-    leases::Leases,
     log::{
         chunk::{Chunk, Scattered},
         commits::{Commits, ReplicaRecords, Settled, Ticket},
@@ -72,39 +71,34 @@ pub use self::{
         outbox::{Behind, Cargo, Outbox, Overdue, Parcel},
     },
     opening::{Opening, Tasks},
+    parts::{
+        DeadLettering, DedupeKeys, Failovers, Intake, LateNews, Leases, Outgoing, Repairs, ReplicaStore,
+    },
     quotas::{Charge, QuotaUsage},
     registry::{Broker, JournalStats},
     removals::Missed,
     replication::{
         catchup::CatchUp,
-        description::{ChannelDescription, Description, Outgoing},
-        failover::Failovers,
+        description::{ChannelDescription, Description},
         inventory::Inventory,
-        replicas::ReplicaStore,
-        restore::Repairs,
     },
     tasks::{
         bounds::{Loss, Sifted},
-        dead_lettering::DeadLettering,
         dedupe_recovery::KeyAges,
-        key_expiry::{DedupeKeys, KeyUsage},
+        key_expiry::KeyUsage,
     },
     topic::{
         Topic, TopicStats,
-        boundaries::{Boundaries, Position},
-        browse::{Browsed, Messages},
+        boundaries::Position,
+        browse::Browsed,
         find::Sweep,
-        history::{History, Picked, Seen, Selector},
-        replication::Replicated,
-        resume::Broadcasts,
+        history::{Picked, Seen, Selector},
+        parts::{Boundaries, Broadcasts, History, Messages, Positions, Replicated, Unclaimed},
         stager::{Admit, Numbered, Stager, Staging},
         terms::{KeyScan, Search},
-        times::Positions,
         unread::Stretch,
         usage::{Usage, Why},
-        waiting::Unclaimed,
     },
     turns::Turns,
     undo::Moment,
-    unheard::LateNews,
 };

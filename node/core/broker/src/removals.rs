@@ -5,9 +5,7 @@ use std::sync::Arc;
 use bruit_journal::{beginnings::Beginnings, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicKey};
 
-use crate::{
-    channel::Channel, floors::Reach, registry::Broker, replication::replicas::ReplicaStore, topic::Topic,
-};
+use crate::{channel::Channel, floors::Reach, parts::ReplicaStore, registry::Broker, topic::Topic};
 
 /// A deletion, or an order to empty, that the copies of an absent owner's topic have missed.
 #[derive(Debug, Clone)]

@@ -3,7 +3,7 @@
 pub(crate) mod catchup;
 pub(crate) mod description;
 mod doubts;
-pub(crate) mod failover;
+mod failover;
 pub(crate) mod inventory;
 mod merge;
 mod missed_replays;

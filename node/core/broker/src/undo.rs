@@ -11,7 +11,7 @@ use bruit_policy::Policies;
 use bruit_wire::{NodeMs, WallMs, nsq::MessageView};
 use serde::{Deserialize, Serialize};
 
-use crate::{channel::Channel, topic::Topic, unheard::LateNews};
+use crate::{channel::Channel, parts::LateNews, topic::Topic};
 
 /// A moment in the past, by both clocks of this node. Only the wall time is stored, since node time ends with the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use bruit_journal::ranges::RangeSet;
 use bruit_policy::Keep;
 use bruit_wire::TopicKey;
 
-use crate::{registry::Broker, topic::Topic};
+use crate::{parts::LateNews, registry::Broker, topic::Topic};
 
 /// How many bytes of finished messages a node keeps for strangers, of all its topics together.
 const FOR_STRANGERS_BYTES: u64 = 64 << 20;
@@ -21,19 +21,8 @@ const FOR_STRANGERS_BYTES: u64 = 64 << 20;
 const LATEST: Keep = Keep { age: Some(Broker::FOR_STRANGERS_MS), bytes: Some(FOR_STRANGERS_BYTES) };
 
 impl Broker {
-    /// What is kept for channels and policies of which this node may hear late.
-    pub const fn late_news(&self) -> LateNews<'_> {
-        LateNews { broker: self }
-    }
-
     /// For how long a node keeps finished messages for strangers.
     pub const FOR_STRANGERS_MS: u64 = 15 * 60_000;
-}
-
-/// What is kept for channels and policies of which this node may hear late.
-#[derive(Debug, Clone, Copy)]
-pub struct LateNews<'a> {
-    pub(crate) broker: &'a Broker,
 }
 
 impl LateNews<'_> {

@@ -1,19 +1,20 @@
 //! What the rest of the node reads of the mesh, and asks of it.
 //!
-//! This file has the views. Each other subject is a part in a module of its own, such as [`MeshHandle::members`]. Whatever takes more than a few lines belongs in
+//! This file has the views. Each other subject is one of its [`parts`]. Whatever takes more than a few lines belongs in
 //! [`changes`](crate::changes), [`membership`](crate::membership), [`unused`](crate::unused) or [`transport`](crate::transport).
 
 mod by_time;
-pub(crate) mod connections;
-pub(crate) mod forgetting;
-pub(crate) mod keys;
+mod connections;
+mod forgetting;
+mod keys;
 pub(crate) mod limits;
-pub(crate) mod members;
-pub(crate) mod names;
-pub(crate) mod notes;
-pub(crate) mod policies;
-pub(crate) mod questions;
-pub(crate) mod status;
+mod members;
+mod names;
+mod notes;
+pub(crate) mod parts;
+mod policies;
+mod questions;
+mod status;
 mod unused;
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};

@@ -36,9 +36,9 @@ pub use self::{
     },
     core::{Namesake, report::MeshReport},
     handle::{
-        MeshHandle, connections::Transport, forgetting::Departures, keys::ClusterKeys, limits::MeshLimit,
-        members::Members, names::Names, notes::Notes, policies::MeshPolicies, questions::Questions,
-        status::Status,
+        MeshHandle,
+        limits::MeshLimit,
+        parts::{ClusterKeys, Departures, Members, MeshPolicies, Names, Notes, Questions, Status, Transport},
     },
     membership::{
         address::{Choice, first_address, serves_own_host_only},

@@ -10,7 +10,7 @@ use bruit_journal::{
 };
 use bruit_wire::TopicKey;
 
-use crate::{log::chunk::Chunk, regrouping::BULK_WAIT, replication::replicas::ReplicaStore, topic::Topic};
+use crate::{log::chunk::Chunk, parts::ReplicaStore, regrouping::BULK_WAIT, topic::Topic};
 
 /// Bytes of messages from which a piece takes no more.
 const PIECE: usize = 256 * 1024;

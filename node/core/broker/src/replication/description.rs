@@ -20,8 +20,7 @@ use bruit_wire::{ChannelName, TopicKey, TopicName};
 use super::inventory;
 use crate::{
     log::chunk::Chunk,
-    registry::Broker,
-    replication::replicas::ReplicaStore,
+    parts::{Outgoing, ReplicaStore},
     topic::{Topic, waiting::HOLDER},
 };
 
@@ -225,19 +224,6 @@ impl ChannelDescription {
         if queued.in_failover {
             self.redeliveries.set(first, end, due);
         }
-    }
-}
-
-/// What this node tells its replicas of the topics that it serves, and learns from them.
-#[derive(Debug, Clone, Copy)]
-pub struct Outgoing<'a> {
-    pub(crate) broker: &'a Broker,
-}
-
-impl Broker {
-    /// What this node tells its replicas of the topics that it serves, and learns from them.
-    pub const fn outgoing(&self) -> Outgoing<'_> {
-        Outgoing { broker: self }
     }
 }
 

@@ -9,7 +9,7 @@ use bruit_journal::{admission::Refused, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicKey};
 
 use super::description::{ChannelDescription, Description};
-use crate::{channel::Channel, replication::replicas::ReplicaStore, topic::Topic};
+use crate::{channel::Channel, parts::ReplicaStore, topic::Topic};
 
 impl ReplicaStore<'_> {
     /// Whether this is one of the node's own topics, and may lack what a damaged record said.

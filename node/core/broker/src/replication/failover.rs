@@ -14,13 +14,7 @@ use bruit_journal::{
 };
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 
-use crate::{registry::Broker, topic::Topic};
-
-/// The topics that this node serves for absent owners.
-#[derive(Debug, Clone, Copy)]
-pub struct Failovers<'a> {
-    pub(crate) broker: &'a Broker,
-}
+use crate::{parts::Failovers, registry::Broker, topic::Topic};
 
 impl<'a> Failovers<'a> {
     /// Serve an owner's backlog and history. Return how many topics were not being served yet.
@@ -205,11 +199,6 @@ impl<'a> Failovers<'a> {
 }
 
 impl Broker {
-    /// The topics that this node serves for absent owners.
-    pub const fn failovers(&self) -> Failovers<'_> {
-        Failovers { broker: self }
-    }
-
     /// The topics whose messages consumers get as those of `name`: this node's own first, then what absent owners have left.
     pub fn topics_named(&self, name: &str) -> Vec<Arc<Topic>> {
         self.topic(name).into_iter().chain(self.left_of(name)).collect()

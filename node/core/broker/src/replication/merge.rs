@@ -28,7 +28,7 @@ use super::description::Description;
 use crate::{
     channel::Channel,
     log::{chunk::Chunk, rest},
-    replication::{description::Outgoing, replicas::ReplicaStore},
+    parts::{Outgoing, ReplicaStore},
     topic::Topic,
 };
 

@@ -13,7 +13,7 @@ use bruit_journal::{
 use bruit_wire::TopicKey;
 
 use super::description::Description;
-use crate::{log::chunk::Chunk, registry::Broker, replication::failover::Failovers};
+use crate::{log::chunk::Chunk, parts::Failovers, registry::Broker};
 
 impl Failovers<'_> {
     /// Append the records that make the messages of missed replays as unfinished here as they are there. `theirs` is the

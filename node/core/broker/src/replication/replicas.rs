@@ -15,8 +15,8 @@ use crate::{
         chunk::{Chunk, RecordBuffer, Scattered},
         commits::{Change, ReplicaRecords, Ticket},
     },
+    parts::{Outgoing, ReplicaStore},
     registry::Broker,
-    replication::description::Outgoing,
     tasks::committer::Appended,
     topic::{
         Topic,
@@ -26,12 +26,6 @@ use crate::{
 
 /// Names, or places of messages, that a walk over replicas takes at a time. The commit loop waits for at most one such step.
 const PAGE: usize = 256;
-
-/// The copies that this node keeps of other nodes' topics.
-#[derive(Debug, Clone, Copy)]
-pub struct ReplicaStore<'a> {
-    pub(crate) broker: &'a Broker,
-}
 
 impl<'a> ReplicaStore<'a> {
     /// Write records that another node wants kept, and wake `signal` afterwards.
@@ -253,11 +247,6 @@ impl<'a> ReplicaStore<'a> {
 }
 
 impl Broker {
-    /// The copies that this node keeps of other nodes' topics.
-    pub const fn replicas(&self) -> ReplicaStore<'_> {
-        ReplicaStore { broker: self }
-    }
-
     /// What this node stores of a topic, to read from: its own messages, and a snapshot of each replica's.
     pub fn stored_parts(&self, name: &TopicName) -> Vec<Arc<Topic>> {
         let keys = self.replicas().owners().into_iter().filter_map(|owner| TopicKey::replica(owner, name));

@@ -22,7 +22,7 @@ use crate::{
         chunk::Chunk,
         commits::{Move, Stored, Ticket},
     },
-    registry::Broker,
+    parts::Repairs,
     topic::Topic,
 };
 
@@ -47,19 +47,6 @@ impl Stored for Restored {
 
     fn moved(&self, _: u64, run: Run) {
         self.topic.replication().restore(run, &self.finished);
-    }
-}
-
-/// Finds the messages that the disk has lost, and takes them back from other nodes.
-#[derive(Debug, Clone, Copy)]
-pub struct Repairs<'a> {
-    pub(crate) broker: &'a Broker,
-}
-
-impl Broker {
-    /// Finds the messages that the disk has lost, and takes them back from other nodes.
-    pub const fn repairs(&self) -> Repairs<'_> {
-        Repairs { broker: self }
     }
 }
 

@@ -17,7 +17,7 @@ use bruit_journal::{
 use bruit_wire::ChannelName;
 
 use super::description::{ChannelDescription, Description};
-use crate::{channel::Channel, replication::failover::Failovers, topic::Topic};
+use crate::{channel::Channel, parts::Failovers, topic::Topic};
 
 /// What a channel has to take over from the other node.
 struct Rest<'a> {

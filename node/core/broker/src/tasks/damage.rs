@@ -17,9 +17,9 @@ use tokio::{select, sync::Notify, time::timeout};
 use super::logs::Log;
 use crate::{
     log::commits::{Move, Stored},
+    parts::Repairs,
     quarantine::{Owed, Quarantine, Quarantined},
     registry::Broker,
-    replication::restore::Repairs,
     topic::Topic,
 };
 

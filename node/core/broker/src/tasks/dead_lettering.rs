@@ -17,6 +17,7 @@ use bruit_wire::nsq::MessageView;
 
 use crate::{
     channel::Channel,
+    parts::DeadLettering,
     registry::Broker,
     topic::{
         Topic,
@@ -118,19 +119,6 @@ async fn dead_letter(
         tracing::debug!(%topic, %channel, count, why, "more messages are dead letters now");
     }
     Ok(count)
-}
-
-/// Moves messages into the dead letters of a channel, and out again.
-#[derive(Debug, Clone, Copy)]
-pub struct DeadLettering<'a> {
-    pub(crate) broker: &'a Broker,
-}
-
-impl Broker {
-    /// Moves messages into the dead letters of a channel, and out again.
-    pub const fn dead_letters(&self) -> DeadLettering<'_> {
-        DeadLettering { broker: self }
-    }
 }
 
 impl DeadLettering<'_> {

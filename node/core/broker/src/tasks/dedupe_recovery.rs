@@ -10,7 +10,7 @@ use bruit_journal::{
 use bruit_policy::{Dedupe, Gate};
 use bruit_wire::nsq::{self, MessageView};
 
-use crate::{log::dedupe::Mark, shared::Shared, tasks::key_expiry::DedupeKeys, topic::Topic};
+use crate::{log::dedupe::Mark, parts::DedupeKeys, shared::Shared, topic::Topic};
 
 /// Bytes of the journal to read at once.
 const READ: usize = 4 * 1024 * 1024;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bruit_wire::TopicName;
 use serde::{Deserialize, Serialize};
 
-use crate::{log::key_room::HeldKeys, registry::Broker};
+use crate::{log::key_room::HeldKeys, parts::DedupeKeys, registry::Broker};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -30,19 +30,6 @@ pub(crate) async fn run(broker: Arc<Broker>) {
                 }
             }
         }
-    }
-}
-
-/// The keys that all topics remember for `dedupe`.
-#[derive(Debug, Clone, Copy)]
-pub struct DedupeKeys<'a> {
-    pub(crate) broker: &'a Broker,
-}
-
-impl Broker {
-    /// The keys that all topics remember for `dedupe`.
-    pub const fn dedupe(&self) -> DedupeKeys<'_> {
-        DedupeKeys { broker: self }
     }
 }
 

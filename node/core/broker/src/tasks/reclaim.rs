@@ -39,8 +39,8 @@ use self::{
 };
 use crate::{
     log::{commits::Change, rest},
+    parts::LateNews,
     registry::Broker,
-    unheard::LateNews,
 };
 
 /// Pause between two passes, and while publishes are refused. Each checkpoint and each request of a reader ends it too.

@@ -15,7 +15,7 @@ use bruit_journal::{Run, store::Stretches};
 use tokio::time::sleep;
 
 use super::{damage, logs::Log};
-use crate::{registry::Broker, replication::restore::Repairs};
+use crate::{parts::Repairs, registry::Broker};
 
 /// Bytes per second during a pass.
 const RATE: f64 = 8e6;

@@ -9,7 +9,7 @@ use bruit_wire::nsq::MessageView;
 use super::{browse::split, times::came_before_in_memory};
 use crate::{
     clock::{Clock, millis},
-    topic::times::Positions,
+    topic::parts::Positions,
 };
 
 /// If two ways to date a moment differ by more than this, the wall clock has been set since.

@@ -13,7 +13,7 @@ use bruit_journal::{Op, ranges::RangeSet};
 use bruit_policy::{bounds::Then, standing::Ruling};
 
 use super::Core;
-use crate::{channel::bounds::ROUNDING, topic::waiting::Unclaimed};
+use crate::{channel::bounds::ROUNDING, topic::parts::Unclaimed};
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {

@@ -12,7 +12,7 @@ use bruit_wire::ChannelName;
 use super::{Topic, waiting::HOLDER};
 use crate::{
     channel::{Channel, boundaries::Reentries},
-    topic::times::Positions,
+    topic::parts::{Boundaries, Positions},
 };
 
 /// How far one owner's log of a topic had got at some moment. The default has seen nothing.
@@ -60,11 +60,6 @@ pub(crate) fn hull(ranges: impl Iterator<Item = (u64, u64)>) -> (u64, u64) {
 }
 
 impl Topic {
-    /// Begins and ends a topic's channels at positions or times that the cluster has decided.
-    pub const fn boundaries(self: &Arc<Self>) -> Boundaries<'_> {
-        Boundaries { topic: self }
-    }
-
     /// The channel of this name, or with `None` all of them.
     pub fn channels_named(&self, name: Option<&ChannelName>) -> Vec<Arc<Channel>> {
         name.map_or_else(|| self.channels(), |name| self.channel(name.as_str()).into_iter().collect())
@@ -283,12 +278,6 @@ impl Positions<'_> {
     pub async fn first_since(&self, time_ms: u64) -> u64 {
         self.came_before(0, time_ms).await
     }
-}
-
-/// Begins and ends a topic's channels at positions or times that the cluster has decided.
-#[derive(Debug, Clone, Copy)]
-pub struct Boundaries<'a> {
-    pub(crate) topic: &'a Arc<Topic>,
 }
 
 impl Boundaries<'_> {

@@ -7,8 +7,11 @@ use bruit_journal::{LEFT_OUT, Run, Span};
 use bruit_wire::nsq;
 use bytes::Bytes;
 
-use super::Topic;
-use crate::{channel::Channel, regrouping::INTERACTIVE_WAIT, topic::boundaries::Boundaries};
+use crate::{
+    channel::Channel,
+    regrouping::INTERACTIVE_WAIT,
+    topic::parts::{Boundaries, Messages},
+};
 
 /// Most bytes of short runs that are read together.
 const NEIGHBOURS_MAX: usize = 256 * 1024;
@@ -20,19 +23,6 @@ pub struct Browsed {
     pub messages: Vec<(u64, Bytes)>,
     /// Where to go on.
     pub next: u64,
-}
-
-/// Reads a topic's messages beside its channels, and changes nothing.
-#[derive(Debug, Clone, Copy)]
-pub struct Messages<'a> {
-    pub(crate) topic: &'a Topic,
-}
-
-impl Topic {
-    /// Reads a topic's messages beside its channels, and changes nothing.
-    pub const fn messages(&self) -> Messages<'_> {
-        Messages { topic: self }
-    }
 }
 
 impl Messages<'_> {

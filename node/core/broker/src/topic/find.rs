@@ -6,7 +6,7 @@ use bruit_wire::nsq::MessageView;
 use tokio::time::Instant;
 
 use super::history::Selector;
-use crate::{topic::browse::Messages, turns::Turns};
+use crate::{topic::parts::Messages, turns::Turns};
 
 /// Most stretches that one sweep goes through. Each costs a read.
 const SPANS_MAX: usize = 16 * 1024;

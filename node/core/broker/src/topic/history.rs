@@ -16,6 +16,7 @@ use crate::{
         picked::Delays,
         unfinished::{MessageState, Whereabouts},
     },
+    topic::parts::History,
     turns::Turns,
 };
 
@@ -97,12 +98,6 @@ impl Selector {
 
 fn published_ms(message: &MessageView<'_>) -> u64 {
     u64::try_from(message.timestamp / 1_000_000).unwrap_or(0)
-}
-
-/// Picks stored messages of a topic, for a channel to skip or to deliver again.
-#[derive(Debug, Clone, Copy)]
-pub struct History<'a> {
-    pub(crate) topic: &'a Topic,
 }
 
 impl History<'_> {
@@ -482,11 +477,6 @@ impl History<'_> {
 }
 
 impl Topic {
-    /// Picks stored messages of a topic, for a channel to skip or to deliver again.
-    pub const fn history(&self) -> History<'_> {
-        History { topic: self }
-    }
-
     /// Give a new channel the history with which its policy has it begin: what was published before number `end`. A crash at
     /// this moment may lose that.
     pub(crate) fn begin_in_the_past(self: &Arc<Self>, channel: &Arc<Channel>, end: u64) {

@@ -17,18 +17,13 @@ use bruit_journal::{
 use bruit_wire::ChannelName;
 
 use super::Topic;
+use crate::topic::parts::Replicated;
 
 /// A higher number from another node is not believed: ids have 48 bits, and the topic needs room to go on.
 const NEXT_MAX: u64 = (1 << 47) + (1 << 46);
 
 /// Most deferred and requeued messages that are listed only to count them.
 const LISTED_MAX: usize = 10_000;
-
-/// What replication asks of a topic, and does to it.
-#[derive(Debug, Clone, Copy)]
-pub struct Replicated<'a> {
-    pub(crate) topic: &'a Topic,
-}
 
 impl Replicated<'_> {
     /// The replays that its channels have heard of.
@@ -239,11 +234,6 @@ impl Replicated<'_> {
 }
 
 impl Topic {
-    /// What replication asks of a topic, and does to it.
-    pub const fn replication(&self) -> Replicated<'_> {
-        Replicated { topic: self }
-    }
-
     /// Create a channel that another node remembers, unless it exists. This does not undo a deletion in the mesh.
     pub fn restore_channel(self: &Arc<Self>, name: &ChannelName) {
         let mut core = self.core.lock();

@@ -9,10 +9,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use bruit_journal::{LEFT_OUT, admission::Refused, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicName};
 
-use super::Topic;
 use crate::{
     channel::{Channel, consumed::Consumed},
     shared::Shared,
+    topic::parts::Broadcasts,
 };
 
 /// A partition of a minute, and the time that the mesh takes to heal.
@@ -43,19 +43,6 @@ struct Owed {
     /// How many it misses because they exceed its limit, and because they are no longer stored.
     surplus: u64,
     gone: u64,
-}
-
-/// Begins a topic's `#ephemeral` channels where their consumers have got to.
-#[derive(Debug, Clone, Copy)]
-pub struct Broadcasts<'a> {
-    pub(crate) topic: &'a Arc<Topic>,
-}
-
-impl Topic {
-    /// Begins a topic's `#ephemeral` channels where their consumers have got to.
-    pub const fn broadcasts(self: &Arc<Self>) -> Broadcasts<'_> {
-        Broadcasts { topic: self }
-    }
 }
 
 impl Broadcasts<'_> {

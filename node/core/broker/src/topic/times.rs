@@ -22,7 +22,8 @@ use bruit_delivery::tail::Tail;
 use bruit_journal::{Run, ranges::RangeSet};
 use bruit_wire::nsq;
 
-use super::{Topic, browse::split};
+use super::browse::split;
+use crate::topic::parts::Positions;
 
 /// At how many places of a topic [`Positions::stamped_before`](crate::Positions::stamped_before) looks first.
 const PLACES: usize = 128;
@@ -35,19 +36,6 @@ struct Look {
     run: Run,
     /// Whether its first stamp is before the time in question.
     is_before: bool,
-}
-
-/// Finds places in a topic's log, by time or by what channels have.
-#[derive(Debug, Clone, Copy)]
-pub struct Positions<'a> {
-    pub(crate) topic: &'a Topic,
-}
-
-impl Topic {
-    /// Finds places in a topic's log, by time or by what channels have.
-    pub const fn positions(&self) -> Positions<'_> {
-        Positions { topic: self }
-    }
 }
 
 impl Positions<'_> {

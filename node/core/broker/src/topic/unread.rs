@@ -9,7 +9,7 @@ use bruit_journal::{LEFT_OUT, ranges::RangeSet};
 use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
 
-use crate::topic::browse::Messages;
+use crate::topic::parts::Messages;
 
 /// What a topic has of the numbers that a reader has not read, up to some number.
 #[derive(Debug, Default)]

@@ -19,8 +19,8 @@ use bruit_journal::{
     ranges::RangeSet,
 };
 
-use super::{Core, Topic};
-use crate::{channel::Channel, log::commits::Change};
+use super::Core;
+use crate::{channel::Channel, log::commits::Change, topic::parts::Unclaimed};
 
 /// The channel that stands for the waiting messages on disk, and between nodes.
 pub(crate) const HOLDER: &str = "bruit.awaiting-first-channel.dead";
@@ -63,19 +63,6 @@ impl Core {
 
     pub(super) fn has_lasting_channel(&self) -> bool {
         self.lasting().next().is_some()
-    }
-}
-
-/// The messages that wait for a topic's first lasting channel.
-#[derive(Debug, Clone, Copy)]
-pub struct Unclaimed<'a> {
-    pub(crate) topic: &'a Topic,
-}
-
-impl Topic {
-    /// The messages that wait for a topic's first lasting channel.
-    pub const fn unclaimed(&self) -> Unclaimed<'_> {
-        Unclaimed { topic: self }
     }
 }
 

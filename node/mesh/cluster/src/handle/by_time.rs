@@ -3,7 +3,7 @@
 use bruit_gossip::{Input, Member, MemberState, Name, Removal};
 use bruit_wire::MeshMs;
 
-use crate::{changes::by_time, handle::names::Names};
+use crate::{changes::by_time, handle::parts::Names};
 
 impl Names<'_> {
     /// Make a name known in the mesh, even if no node holds it.

@@ -7,8 +7,9 @@ use bruit_gossip::{Interest, NodeId, Peer};
 use bruit_wire::{invitation::Invitation, peer::Purpose};
 use tokio::time::Instant;
 
-use super::{MeshHandle, limits::MeshLimit};
+use super::limits::MeshLimit;
 use crate::{
+    handle::parts::Transport,
     membership::invitations,
     transport::{
         bulk::{BulkStream, ServeStream},
@@ -17,19 +18,6 @@ use crate::{
         routing, trunk,
     },
 };
-
-/// Streams to peers, and how far and how slow those are.
-#[derive(Debug, Clone, Copy)]
-pub struct Transport<'a> {
-    pub(crate) mesh: &'a MeshHandle,
-}
-
-impl MeshHandle {
-    /// Streams to peers, and how far and how slow those are.
-    pub const fn transport(&self) -> Transport<'_> {
-        Transport { mesh: self }
-    }
-}
 
 impl Transport<'_> {
     /// Hand every stream with this purpose that a peer opens to `serve`.

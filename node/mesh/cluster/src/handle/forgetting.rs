@@ -5,21 +5,10 @@ use std::{collections::BTreeMap, time::Duration};
 use bruit_gossip::{Input, Leaver, LeftBehind, NodeId, Peer, Unlisted};
 use bruit_wire::TopicName;
 
-use super::MeshHandle;
-use crate::changes::{barrier::commands, tombstone};
-
-/// Members that are away or gone, and what they have left.
-#[derive(Debug, Clone, Copy)]
-pub struct Departures<'a> {
-    pub(crate) mesh: &'a MeshHandle,
-}
-
-impl MeshHandle {
-    /// Members that are away or gone, and what they have left.
-    pub const fn departures(&self) -> Departures<'_> {
-        Departures { mesh: self }
-    }
-}
+use crate::{
+    changes::{barrier::commands, tombstone},
+    handle::parts::Departures,
+};
 
 impl Departures<'_> {
     /// Announce how long the others are to wait for this node once it is gone.

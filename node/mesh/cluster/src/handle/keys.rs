@@ -3,21 +3,10 @@
 use bruit_gossip::Secret;
 use bruit_layers::certificates::{CertificateStatus, TrustDigests};
 
-use super::MeshHandle;
-use crate::membership::keys::{Offer, Refusal, SealedAnswer, spread};
-
-/// The secrets and certificates of the mesh.
-#[derive(Debug, Clone, Copy)]
-pub struct ClusterKeys<'a> {
-    pub(crate) mesh: &'a MeshHandle,
-}
-
-impl MeshHandle {
-    /// The secrets and certificates of the mesh.
-    pub const fn keys(&self) -> ClusterKeys<'_> {
-        ClusterKeys { mesh: self }
-    }
-}
+use crate::{
+    handle::parts::ClusterKeys,
+    membership::keys::{Offer, Refusal, SealedAnswer, spread},
+};
 
 impl ClusterKeys<'_> {
     /// The secrets that the nodes of the mesh share, the used one first. `None` if there are none.

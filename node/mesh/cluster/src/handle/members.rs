@@ -11,10 +11,10 @@ use bruit_gossip::{Input, MemberState, NodeId, Peer, View};
 use bruit_wire::Endpoint;
 use tokio::time::Instant;
 
-use super::MeshHandle;
 use crate::{
     changes::{out_of_reach::Partition, parting},
     core::Namesake,
+    handle::parts::Members,
     membership::{
         address::{self, Choice},
         ask::{self, NodeName},
@@ -24,19 +24,6 @@ use crate::{
         unmet::{self, Unmet},
     },
 };
-
-/// Who is in the mesh, and how this node joins and leaves it.
-#[derive(Debug, Clone, Copy)]
-pub struct Members<'a> {
-    pub(crate) mesh: &'a MeshHandle,
-}
-
-impl MeshHandle {
-    /// Who is in the mesh, and how this node joins and leaves it.
-    pub const fn members(&self) -> Members<'_> {
-        Members { mesh: self }
-    }
-}
 
 impl Members<'_> {
     /// Whether a node is of this mesh, or was until lately. Clients may know its successor by its id.

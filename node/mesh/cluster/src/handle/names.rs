@@ -7,27 +7,14 @@ use bruit_gossip::{Input, Name, NodeId, Order, Seniority, Verb};
 use bruit_journal::{admission::Refused, ranges::RangeSet};
 use bruit_wire::{ChannelName, MeshMs, TopicName};
 
-use super::MeshHandle;
 use crate::{
     changes::{
         barrier::commands::{self, Creation, Removal, Removed},
         follow::{self, cuts, endings},
     },
+    handle::parts::Names,
     membership::ask::Missing,
 };
-
-/// Creates, pauses and removes topics and channels in the whole mesh.
-#[derive(Debug, Clone, Copy)]
-pub struct Names<'a> {
-    pub(crate) mesh: &'a MeshHandle,
-}
-
-impl MeshHandle {
-    /// Creates, pauses and removes topics and channels in the whole mesh.
-    pub const fn names(&self) -> Names<'_> {
-        Names { mesh: self }
-    }
-}
 
 impl Names<'_> {
     /// Whether a consumer may subscribe without [`establish`](Self::establish).

@@ -7,21 +7,10 @@ use bruit_gossip::{Excerpt, HomeChange, LogEnd, NodeId, Peer};
 use bruit_journal::ranges::RangeSet;
 use bruit_wire::{ChannelName, TopicName};
 
-use super::MeshHandle;
-use crate::changes::{barrier::commands, cancellations::Cancelled, log_ends, skipped};
-
-/// What the catalogue keeps about homes, deliveries and the ends of logs.
-#[derive(Debug, Clone, Copy)]
-pub struct Notes<'a> {
-    pub(crate) mesh: &'a MeshHandle,
-}
-
-impl MeshHandle {
-    /// What the catalogue keeps about homes, deliveries and the ends of logs.
-    pub const fn notes(&self) -> Notes<'_> {
-        Notes { mesh: self }
-    }
-}
+use crate::{
+    changes::{barrier::commands, cancellations::Cancelled, log_ends, skipped},
+    handle::parts::Notes,
+};
 
 impl Notes<'_> {
     /// Change the homes of topics. The view shows that when this returns, and gossip tells the others.

@@ -7,7 +7,6 @@ use bruit_policy::Policy;
 
 use bruit_wire::TopicName;
 
-use super::MeshHandle;
 use crate::{
     changes::{
         barrier::commands,
@@ -15,21 +14,9 @@ use crate::{
         late_routes::{self, LateRoutes},
         policies::{self, Setting, Unset},
     },
+    handle::parts::MeshPolicies,
     membership::ask::Missing,
 };
-
-/// Changes the policies of the mesh, and follows late ones.
-#[derive(Debug, Clone, Copy)]
-pub struct MeshPolicies<'a> {
-    pub(crate) mesh: &'a MeshHandle,
-}
-
-impl MeshHandle {
-    /// Changes the policies of the mesh, and follows late ones.
-    pub const fn policies(&self) -> MeshPolicies<'_> {
-        MeshPolicies { mesh: self }
-    }
-}
 
 impl MeshPolicies<'_> {
     /// Wait until the live nodes follow policies that were set or unset here, each given by its pattern and key. Return the

@@ -8,21 +8,10 @@ use std::{
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use serde::de::DeserializeOwned;
 
-use super::MeshHandle;
-use crate::membership::ask::{self, Answer, Answerer, Answers, Missing, Question, Request, Who};
-
-/// Asks other nodes, and says who has not answered.
-#[derive(Debug, Clone, Copy)]
-pub struct Questions<'a> {
-    pub(crate) mesh: &'a MeshHandle,
-}
-
-impl MeshHandle {
-    /// Asks other nodes, and says who has not answered.
-    pub const fn questions(&self) -> Questions<'_> {
-        Questions { mesh: self }
-    }
-}
+use crate::{
+    handle::parts::Questions,
+    membership::ask::{self, Answer, Answerer, Answers, Missing, Question, Request, Who},
+};
 
 impl Questions<'_> {
     /// Answer the questions of other nodes by `answerer` from now on.

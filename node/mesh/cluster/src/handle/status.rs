@@ -2,20 +2,7 @@
 
 use bruit_gossip::{About, Input, Name, NodeId, Storage};
 
-use super::MeshHandle;
-
-/// What this node tells the others about itself.
-#[derive(Debug, Clone, Copy)]
-pub struct Status<'a> {
-    pub(crate) mesh: &'a MeshHandle,
-}
-
-impl MeshHandle {
-    /// What this node tells the others about itself.
-    pub const fn status(&self) -> Status<'_> {
-        Status { mesh: self }
-    }
-}
+use crate::handle::parts::Status;
 
 impl Status<'_> {
     /// Register a classic producer under an id drawn for this registration.

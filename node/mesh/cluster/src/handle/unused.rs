@@ -3,7 +3,7 @@
 use bruit_gossip::Name;
 
 use crate::{
-    handle::names::Names,
+    handle::parts::Names,
     unused::{Hooks, tasks},
 };
 
