@@ -1,7 +1,7 @@
 //! The whole node, sockets, disk and clock included, in one deterministic process.
 //!
 //! A [`scenario`] draws a [`plan`]: the nodes, their faults and their clients. [`run`] carries it out: [`nodes`]
-//! builds the machines, each with a [`disk`] that forgets and fails, in a [`world`] of turmoil's network, a clock
+//! builds the machines, each with a [`disk`](bruit_machine::disk) that forgets and fails, in a [`world`](bruit_turmoil::world) of turmoil's network, a clock
 //! and randomness; [`nemesis`] and [`cables`] inject the faults; [`clients`] use the nodes and record what they
 //! see in one [`history`]; [`mod@check`] judges it. [`bruit_swarm`] simulates the gossip of many nodes, without the rest
 //! of the nodes.
