@@ -1,6 +1,6 @@
 //! Chaos testing for users. `bruit dev --chaos` runs this on [`real`] hosts, and `bruit simulate` on simulated ones.
 //!
-//! A [`plan`] lists [`fault`]s, and a seed generates more. The [`nemesis`] injects them: it stops a
+//! A [`plan`] lists [`fault`](bruit_plans::fault)s, and a seed generates more. The [`nemesis`] injects them: it stops a
 //! node on its [`host`], copies or damages its [`drive`], stops the user's [`program`], or records the fault on the
 //! [`board`], the run's shared state. Each node's [`faulty`] disk and network and its [`process`] consult the board, as do
 //! the [`link`]s between nodes, and the

@@ -4,7 +4,7 @@
 #![no_main]
 #![allow(dead_code)]
 
-// The modules import `SqsId` and four header names from these large crates. This file supplies them instead.
+// The modules import `SqsId` and five header names from these large crates. This file supplies them instead.
 extern crate self as bruit_policy;
 extern crate self as bruit_queues;
 
@@ -32,6 +32,7 @@ use self::{
 
 const ORIGIN: &str = "bruit.origin";
 const SQS_DEDUPE: &str = "aws.dedupe";
+const SQS_GROUP: &str = "aws.group";
 
 struct Gate;
 

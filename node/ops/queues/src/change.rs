@@ -282,12 +282,12 @@ fn query_for_peers(name: &Name, asker: &Asker, asked_ms: u64) -> String {
 
 /// Empty or delete a queue at the positions that the nodes have now.
 async fn remove(mesh: &MeshHandle, name: &Name, verb: Verb, asker: &Asker) -> Result<Changed, Error> {
-    let Removal { removed, messages_may_stay } =
-        match mesh.names().run_removal(name, verb, &asker.shown()).await? {
-            Some(removal) => removal,
-            None if verb == Verb::Delete && was_deleted(&mesh.view(), name) => Removal::default(),
-            None => return Ok(Changed::default()),
-        };
+    let Removal { removed, messages_may_stay } = match mesh.names().remove(name, verb, &asker.shown()).await?
+    {
+        Some(removal) => removal,
+        None if verb == Verb::Delete && was_deleted(&mesh.view(), name) => Removal::default(),
+        None => return Ok(Changed::default()),
+    };
     let Removed { mut done, missing } = removed;
     // This node has deleted the name, even if it had no such queue.
     if verb == Verb::Delete && done.first().is_none_or(|first| first.at.node != mesh.node_id()) {

@@ -36,13 +36,9 @@ impl Names<'_> {
         commands::consult(&self.mesh.changes, name).await
     }
 
-    /// [Remove](Self::remove), and also say whether messages may stay.
-    pub async fn run_removal(
-        &self,
-        name: &Name,
-        verb: Verb,
-        asked_by: &str,
-    ) -> Result<Option<Removal>, Refused> {
+    /// Empty or delete a queue in the whole mesh, and say whether messages may stay. That takes nothing that enters it after this
+    /// returns.
+    pub async fn remove(&self, name: &Name, verb: Verb, asked_by: &str) -> Result<Option<Removal>, Refused> {
         commands::run_removal(&self.mesh.changes, name, verb, asked_by).await
     }
 

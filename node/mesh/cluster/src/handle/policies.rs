@@ -31,7 +31,7 @@ impl MeshPolicies<'_> {
         policies::hear(&self.mesh.changes, exit).await;
     }
 
-    /// Like [`set_policy`](Self::set_policy), for several that belong to one queue. An empty value unsets a policy, and the mesh
+    /// Set policies of one queue in the whole mesh. An empty value unsets a policy, and the mesh
     /// forgets that after a week.
     pub async fn set_policies(&self, policies: Vec<Policy>, by: &str) -> bool {
         self.store_policies(&Vec::from_iter(policies.iter().map(Setting::of)), by, Unset::Forgotten).await

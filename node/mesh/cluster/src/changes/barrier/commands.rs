@@ -107,7 +107,7 @@ pub(crate) async fn consult(changes: &Arc<Changes>, name: &Name) -> bool {
     asked.await.unwrap_or(false)
 }
 
-/// See [`Names::run_removal`](crate::Names::run_removal).
+/// See [`Names::remove`](crate::Names::remove).
 pub(crate) async fn run_removal(
     changes: &Arc<Changes>,
     name: &Name,
