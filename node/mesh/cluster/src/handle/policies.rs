@@ -31,8 +31,8 @@ impl MeshPolicies<'_> {
         policies::hear(&self.mesh.changes, exit).await;
     }
 
-    /// Set policies of one queue in the whole mesh. An empty value unsets a policy, and the mesh
-    /// forgets that after a week.
+    /// Set policies of one queue in the whole mesh. An empty value unsets a policy, and the mesh forgets that after a
+    /// week. They apply in any case; return whether they are on disk here too.
     pub async fn set_policies(&self, policies: Vec<Policy>, by: &str) -> bool {
         self.store_policies(&Vec::from_iter(policies.iter().map(Setting::of)), by, Unset::Forgotten).await
     }
