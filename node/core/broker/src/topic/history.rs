@@ -219,13 +219,13 @@ impl History<'_> {
     /// The time before which a replay misses messages for that reason, in milliseconds since 1970.
     pub async fn cut_before_ms(&self) -> Option<u64> {
         let (_, next) = self.cut_by_quota().iter().last()?;
-        Some(
-            self.topic
-                .messages()
-                .published_ms(next)
-                .await
-                .unwrap_or_else(|| self.topic.shared().clock.wall()),
-        )
+        Some(self.published_or_now_ms(next).await)
+    }
+
+    /// When a message was published, or the present time if that is not known.
+    async fn published_or_now_ms(&self, sequence: u64) -> u64 {
+        let published = self.topic.messages().published_ms(sequence).await;
+        published.unwrap_or_else(|| self.topic.shared().clock.wall())
     }
 
     /// Look at the first `count` selected messages, or about `bytes` of them: those of the topic, or those that are in
@@ -311,13 +311,7 @@ impl History<'_> {
         let had_messages =
             |&(first, end): &(u64, u64)| end > 1 && (end - first < LEFT_OUT || first <= kept_from);
         let (_, next) = gaps.iter().filter(had_messages).last()?;
-        Some(
-            self.topic
-                .messages()
-                .published_ms(next)
-                .await
-                .unwrap_or_else(|| self.topic.shared().clock.wall()),
-        )
+        Some(self.published_or_now_ms(next).await)
     }
 
     /// The lowest number that is kept although everybody is done with it.
