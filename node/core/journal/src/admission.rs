@@ -31,8 +31,7 @@ pub enum Refused {
     NoPolicies,
     /// The limit on topics, or on channels of this topic, is reached.
     TooMany(&'static str),
-    /// A channel of the topic has as many messages as its policy allows, which says that publishes wait then. This is its name.
-    /// For a quota, it is the whole sentence.
+    /// A channel of the topic, or a quota, has as much as its policy allows. This is the sentence that says which.
     Full(Arc<str>),
     /// Only the node itself publishes to the events topic.
     Reserved,

@@ -139,11 +139,6 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Whether it holds messages with headers.
-    pub fn has_headers(&self) -> bool {
-        matches!(self, Self::Messages { frames, .. } if nsq::has_headers(frames))
-    }
-
     /// The name of the topic that the record is about.
     #[must_use]
     pub const fn topic(&self) -> &'a str {
