@@ -27,6 +27,8 @@ pub enum Capability {
     ImpliedHomes = 33,
     /// It looks for the messages that a node has left behind as it stopped.
     LeftBehind = 34,
+    /// It follows the bindings of AMQP's exchanges, and takes messages for exclusive queues.
+    Amqp = 35,
 }
 
 /// The bits of what every member can do. They have to be announced: 0.7.0 takes a peer without them for one that knows no
@@ -39,7 +41,8 @@ pub struct Capabilities(u64);
 
 impl Capabilities {
     /// What this node announces.
-    pub const OWN: Self = Self(COMMON).with(Capability::ImpliedHomes).with(Capability::LeftBehind);
+    pub const OWN: Self =
+        Self(COMMON).with(Capability::ImpliedHomes).with(Capability::LeftBehind).with(Capability::Amqp);
 
     /// Whether the set contains `capability`.
     #[must_use]

@@ -17,6 +17,7 @@
 //! - [`go_quote`]: Go's `%q`, which NSQ's error texts use.
 //! - [`SharedMap`]: a map of names of which snapshots are cheap.
 //! - [`nsq`]: the V2 protocol between a node and its clients.
+//! - [`amqp`]: the topics and headers that AMQP's queues and messages have.
 //! - [`compress`]: snappy and deflate around that protocol.
 //! - `refusal`: the code, index and limit of an error.
 //! - `capabilities`: what a node says that it can do.
@@ -34,6 +35,7 @@
     deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::panic, clippy::expect_used)
 )]
 
+pub mod amqp;
 pub mod auth;
 mod capabilities;
 pub mod compress;

@@ -7,6 +7,8 @@
 //! Names are HTTP tokens. They keep their case, and lookups ignore it. Values are any bytes. An entry without a name is
 //! padding: it gives a block to a message that has no headers, where its neighbours in a record have some.
 
+use crate::amqp;
+
 /// Most headers of a message.
 pub const HEADERS_MAX: usize = 64;
 /// Longest header block, in bytes.
@@ -16,8 +18,8 @@ pub const HEADER_NAME_MAX: usize = 256;
 /// The bytes in front of a published header block, which say its length.
 pub const HEADER_LENGTH_LEN: usize = 4;
 
-/// The headers in which nodes tell SQS's consumers who has sent a message, and where it has been.
-const VOUCHED: [&str; 5] = ["aws.id", "aws.receives", "aws.sender", "aws.sent", "aws.source"];
+/// The headers in which nodes tell the consumers of SQS and AMQP who has sent a message, and where it has been.
+const VOUCHED: [&str; 6] = ["aws.id", "aws.receives", "aws.sender", "aws.sent", "aws.source", amqp::USER_ID];
 
 const ENTRY_HEAD: usize = 6;
 
@@ -162,9 +164,9 @@ impl<'a> Content<'a> {
         Some(Self { headers, body }).filter(|content| !content.is_void()).ok_or(InvalidHeaders::NoBody)
     }
 
-    /// Whether this is no message. Each needs a body, except for a CloudEvent, whose attributes may be all that it has.
+    /// Whether this is no message. Each needs a body, except for a CloudEvent or one of AMQP, whose attributes may be all that it has.
     pub fn is_void(self) -> bool {
-        self.body.is_empty() && self.headers.get("ce-specversion").is_none()
+        self.body.is_empty() && ["ce-specversion", amqp::PROPERTIES].iter().all(|it| self.headers.get(it).is_none())
     }
 
     /// The bytes that [`published`](Self::published) reads.

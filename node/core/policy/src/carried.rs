@@ -1,4 +1,4 @@
-//! The policies in which the SQS API keeps what it knows of a queue. Pure.
+//! The policies in which SQS and AMQP keep what they know of a queue. Pure.
 //!
 //! As policies they are spread, saved and exported with no code of their own. This crate only *carries* them: it accepts any
 //! text that is not empty, and hands it back as it was written.
@@ -12,9 +12,13 @@ pub(super) const SQS_REDRIVE: &str = "sqs-redrive";
 const KEYS: [&str; 5] = [SQS_HOME, "sqs-echoed", SQS_NAME, "sqs-options", SQS_REDRIVE];
 /// Begins the keys that hold a queue's tags.
 const TAG_PREFIX: &str = "sqs-tag-";
+/// Begins the keys of AMQP's declarations.
+const AMQP_PREFIX: &str = "amqp-";
+/// A queue of AMQP has this key if its dead letters go to an exchange.
+pub const AMQP_DEAD_LETTERS: &str = "amqp-dead-letters";
 
 pub(super) fn is_carried(key: &str) -> bool {
-    KEYS.contains(&key) || key.starts_with(TAG_PREFIX)
+    KEYS.contains(&key) || key.starts_with(TAG_PREFIX) || key.starts_with(AMQP_PREFIX)
 }
 
 /// The name of the queue in a value of [`SQS_REDRIVE`].

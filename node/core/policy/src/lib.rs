@@ -41,6 +41,7 @@ use self::{
 };
 
 pub use self::{
+    carried::AMQP_DEAD_LETTERS,
     clearance::Clearance,
     comparison::Comparison,
     conditions::Conditions,
