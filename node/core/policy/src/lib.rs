@@ -4,6 +4,7 @@
 //! pattern whose topic has most characters that are not `*`, then by its channel, then by the alphabet. So a policy for one
 //! queue covers one for many, and two policies never mix. Only a [`Quota`] applies beside all others that match.
 
+pub mod amqp;
 pub mod bounds;
 mod carried;
 mod clearance;
@@ -153,12 +154,12 @@ impl Policy {
         }
         let kind = Kind::named(key);
         let Some(what) =
-            kind.map(|it| it.help).or(carried::is_carried(key).then_some("what the SQS API has written"))
+            kind.map(|it| it.help).or(carried::is_carried(key).then_some("what SQS or AMQP has written"))
         else {
             let names = KEYS.map(|(name, _)| name);
             return Err(format!("there is no policy {key:?}: there are {}", names.join(", ")));
         };
-        let is_for_topics = kind.is_some_and(Kind::is_for_topics);
+        let is_for_topics = kind.is_some_and(Kind::is_for_topics) || amqp::is_part(key, amqp::EXCHANGE);
         if is_for_topics != (slashes == 0) {
             let (of, example) = if is_for_topics { ("topics", "orders") } else { ("channels", "orders/*") };
             return Err(format!("{key} is for {of}: write a pattern such as {example}"));

@@ -7,6 +7,7 @@
 //! | `shop.*` | `route:audit` | `all` |
 //! | `events` | `route:billing:6d0c1e52aa01` | `only header:type ~ invoice.* && json:/country = de` |
 //! | `events` | `route:strays:otherwise` | `otherwise` |
+//! | `amq.x.logs` | `route:errors:5eb1ded2f3b98c9d4ce5` | `bound key=error` |
 //!
 //! The end of a key only tells routes between the same two topics apart. [`table`] finds the routes that a message takes.
 
@@ -19,7 +20,11 @@ use std::fmt;
 use bruit_wire::TopicName;
 use siphasher::sip::SipHasher13;
 
-use super::{ERRORS, EVENTS, Only, Policies, Policy, Value, doubts};
+use super::{
+    ERRORS, EVENTS, Only, Policies, Policy, Value,
+    amqp::{BOUND, Binding},
+    doubts,
+};
 
 pub(super) use self::table::Table;
 pub use self::table::{MESSAGE_OVERHEAD, Reached, TARGETS_MAX, TooWide};
@@ -42,6 +47,8 @@ pub struct Route {
     pub source: String,
     pub target: TopicName,
     pub when: When,
+    /// The end of a binding's key. Two bindings may take the same messages, and are removed one by one.
+    id: String,
 }
 
 /// Which messages take a route.
@@ -52,6 +59,8 @@ pub enum When {
     Only(String),
     /// Those that take none of their topic's routes with conditions.
     Otherwise,
+    /// Those that fit a binding of AMQP. This counts as a condition.
+    Bound(Binding),
 }
 
 /// Whether a policy with this key is a route.
@@ -67,7 +76,8 @@ impl Route {
     pub fn new(source: &str, target: &str, when: When) -> Result<Self, String> {
         check_source(source)?;
         let target = target_of(target)?;
-        if source == target.as_str() {
+        // AMQP lets an exchange be bound to itself.
+        if source == target.as_str() && !matches!(when, When::Bound(_)) {
             return Err(format!(
                 "a route from {source} to itself would never be taken: name another topic as its target"
             ));
@@ -76,7 +86,11 @@ impl Route {
             When::Only(text) => When::Only(written(&text)?),
             other => other,
         };
-        Ok(Self { source: source.to_owned(), target, when })
+        Ok(Self { source: source.to_owned(), target, when, id: String::new() })
+    }
+
+    pub(crate) fn bound(source: &str, target: &str, binding: Binding, id: &str) -> Result<Self, String> {
+        Ok(Self { id: id.to_owned(), ..Self::new(source, target, When::Bound(binding))? })
     }
 
     /// The route that a policy stands for.
@@ -85,17 +99,23 @@ impl Route {
     /// As [`new`](Self::new), or the policy is no route.
     pub fn of(Policy { pattern, key, value }: &Policy) -> Result<Self, String> {
         let named = key.strip_prefix(PREFIX).ok_or_else(|| format!("{key} is no route"))?;
+        let (target, id) = named.split_once(':').unwrap_or((named, ""));
         let when = match value.trim().split_once(' ').unwrap_or((value.trim(), "")) {
             ("all", "") => When::Always,
             ("otherwise", "") => When::Otherwise,
             ("only", conditions) => When::Only(conditions.to_owned()),
+            (BOUND, text) => {
+                let wrong =
+                    || format!("{key} cannot be {value:?}: write a binding such as \"bound key=paid\"");
+                return Self::bound(pattern, target, Binding::parse(text).ok_or_else(wrong)?, id);
+            }
             _ => {
                 return Err(format!(
                     "{key} cannot be {value:?}: write all, otherwise, or a condition such as \"only header:type = paid\""
                 ));
             }
         };
-        Self::new(pattern, named.split(':').next().unwrap_or_default(), when)
+        Self::new(pattern, target, when)
     }
 
     pub fn to_policy(&self) -> Policy {
@@ -105,6 +125,8 @@ impl Route {
                 (format!(":{:012x}", SipHasher13::new().hash(text.as_bytes()) >> 16), format!("only {text}"))
             }
             When::Otherwise => (":otherwise".to_owned(), "otherwise".to_owned()),
+            When::Bound(binding) if self.id.is_empty() => (String::new(), binding.value()),
+            When::Bound(binding) => (format!(":{}", self.id), binding.value()),
         };
         Policy { pattern: self.source.clone(), key: format!("{PREFIX}{}{suffix}", self.target), value }
     }
@@ -122,6 +144,7 @@ impl fmt::Display for Route {
             When::Always => Ok(()),
             When::Only(text) => write!(f, ", only {text}"),
             When::Otherwise => f.write_str(", otherwise"),
+            When::Bound(binding) => write!(f, ", {}", binding.value()),
         }
     }
 }
@@ -210,6 +233,11 @@ impl Policies {
     /// Whether a publish to a topic may be stored elsewhere, or not at all.
     pub fn is_routed(&self, topic: &str) -> bool {
         self.index.routes.leave(topic) || !self.stores(topic)
+    }
+
+    /// The routes that name a topic as their source, without those whose source has a `*`.
+    pub fn routes_from<'a>(&'a self, topic: &str) -> impl Iterator<Item = &'a Route> + use<'a> {
+        self.index.routes.naming(topic)
     }
 
     /// Whether a topic without channels stores what is published to it.

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bruit_wire::{SharedMap, TopicName, nsq::Content};
 
 use super::{Route, When, conditions, globs::Globs, is_source};
-use crate::{Key, Only, Policies, Policy};
+use crate::{Key, Only, Policies, Policy, amqp::Bindings};
 
 /// Most topics that one message may reach.
 pub const TARGETS_MAX: usize = 10_000;
@@ -40,6 +40,9 @@ struct Junction {
     conditional: Vec<(Route, Vec<Only>)>,
     /// The places in `conditional`, by what the first condition asks of each key.
     by_key: Vec<(Key, Globs<usize>)>,
+    bound: Vec<Route>,
+    /// The places in `bound`.
+    bindings: Bindings<usize>,
 }
 
 /// A topic that messages of a publish get to.
@@ -82,9 +85,12 @@ impl Table {
 
     /// The routes that lead away from a topic.
     pub(super) fn leaving<'a, 't>(&'a self, topic: &'t str) -> impl Iterator<Item = &'a Route> + use<'a, 't> {
-        self.junctions(topic).flat_map(|it| {
-            it.always.iter().chain(&it.otherwise).chain(it.conditional.iter().map(|(route, _)| route))
-        })
+        self.junctions(topic).flat_map(Junction::routes)
+    }
+
+    /// The routes that name a topic as their source.
+    pub(super) fn naming<'a>(&'a self, topic: &str) -> impl Iterator<Item = &'a Route> + use<'a> {
+        self.named.get(topic).into_iter().flat_map(|junction| junction.routes())
     }
 
     fn junctions<'a, 't>(&'a self, topic: &'t str) -> impl Iterator<Item = &'a Junction> + use<'a, 't> {
@@ -113,9 +119,22 @@ impl Junction {
                 When::Always => junction.always.push(route),
                 When::Otherwise => junction.otherwise.push(route),
                 When::Only(text) => junction.add_conditional(conditions(text), route),
+                When::Bound(binding) => {
+                    junction.bindings.add(binding.clone(), junction.bound.len());
+                    junction.bound.push(route);
+                }
             }
         }
         junction
+    }
+
+    fn routes(&self) -> impl Iterator<Item = &Route> {
+        let conditional = self.conditional.iter().map(|(route, _)| route);
+        self.always.iter().chain(&self.otherwise).chain(conditional).chain(&self.bound)
+    }
+
+    fn has_conditions(&self) -> bool {
+        !self.conditional.is_empty() || !self.bound.is_empty()
     }
 
     fn add_conditional(&mut self, conditions: Vec<Only>, route: Route) {
@@ -132,6 +151,9 @@ impl Junction {
 
     /// Add the routes with conditions that a message meets.
     fn add_fitting<'a>(&'a self, content: Content<'_>, taken: &mut Vec<&'a Route>) {
+        if !self.bound.is_empty() {
+            taken.extend(self.bindings.fitting(content.headers).map(|place| &self.bound[*place]));
+        }
         for (key, places) in &self.by_key {
             let Some(value) = key.read(content) else { continue };
             let candidates = places.candidates(&value).map(|place| &self.conditional[*place]);
@@ -177,8 +199,7 @@ impl Policies {
         let mut room = max_bytes;
         for (message, content) in messages.clone().enumerate() {
             // If the first message has met no condition, all go the same way.
-            if message == 1 && reached.iter().flat_map(|it| &it.junctions).all(|it| it.conditional.is_empty())
-            {
+            if message == 1 && reached.iter().flat_map(|it| &it.junctions).all(|it| !it.has_conditions()) {
                 let count = messages.clone().count();
                 let bytes = messages.map(size).sum();
                 if reached[1..].iter().map(|it| cost(it, count, bytes)).sum::<usize>() > max_bytes {

@@ -48,7 +48,7 @@ pub struct ReachedRow {
 }
 
 impl RouteRow {
-    fn of(Route { source, target, when }: Route) -> Self {
+    fn of(Route { source, target, when, .. }: Route) -> Self {
         let otherwise = when == When::Otherwise;
         let only = if let When::Only(text) = when { Some(text) } else { None };
         Self { source, target: target.to_string(), only, otherwise, ..Self::default() }
