@@ -90,10 +90,18 @@ impl Name {
     }
 
     /// Whether the name goes when it is no longer used. Ephemeral names are only facts of their node, never names
-    /// of the mesh.
+    /// of the mesh. [Private](Self::is_private) ones are not even that.
     #[must_use]
     pub fn is_ephemeral(&self) -> bool {
-        self.topic.is_ephemeral() || self.channel.as_ref().is_some_and(ChannelName::is_ephemeral)
+        self.topic.is_ephemeral()
+            || self.channel.as_ref().is_some_and(ChannelName::is_ephemeral)
+            || self.is_private()
+    }
+
+    /// Whether it is an exclusive queue of an AMQP connection, of which the catalogue knows nothing.
+    #[must_use]
+    pub fn is_private(&self) -> bool {
+        bruit_wire::amqp::is_exclusive(self.topic.as_str())
     }
 }
 

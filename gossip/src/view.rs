@@ -6,6 +6,7 @@
 mod choice;
 mod holdings;
 mod implied_homes;
+mod private;
 mod pushes;
 
 use std::{
@@ -14,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_wire::{Capabilities, Capability, ChannelName, TopicName, WallMs};
+use bruit_wire::{Capabilities, Capability, ChannelName, TopicName, WallMs, amqp};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -326,6 +327,9 @@ impl View {
     /// them.
     #[must_use]
     pub fn channels(&self, topic: &str) -> Vec<ChannelName> {
+        if self.private_owner(topic).is_some() {
+            return Vec::from_iter(ChannelName::new(amqp::CHANNEL));
+        }
         if self.was_deleted(topic) {
             return Vec::new();
         }
@@ -355,10 +359,11 @@ impl View {
         self.names.channels(topic).any(|(_, channel, mark)| channel.is_ephemeral() && !mark.is_dead())
     }
 
-    /// Whether the mesh knows this topic.
+    /// Whether the mesh knows this topic. A private one counts while its node is live, since only that can tell.
     #[must_use]
     pub fn knows(&self, topic: &str) -> bool {
         self.names.find(topic, None).is_some_and(|handle| self.is_known(handle, self.names.mark(handle)))
+            || self.private_owner(topic).is_some()
     }
 
     /// Whether the topic was deleted not long ago and not made since.
@@ -370,11 +375,9 @@ impl View {
     /// Whether the mesh knows this channel.
     #[must_use]
     pub fn knows_channel(&self, topic: &str, channel: &str) -> bool {
-        !self.was_deleted(topic)
-            && self
-                .names
-                .find(topic, Some(channel))
-                .is_some_and(|handle| self.is_known(handle, self.names.mark(handle)))
+        let handle = self.names.find(topic, Some(channel)).filter(|_| !self.was_deleted(topic));
+        handle.is_some_and(|handle| self.is_known(handle, self.names.mark(handle)))
+            || self.private_channel_owner(topic, channel).is_some()
     }
 
     /// Whether the mesh knows this topic or channel.
@@ -415,6 +418,9 @@ impl View {
     /// Return the live nodes that hold a topic, by id. A deleted topic has none, whatever the nodes say.
     #[must_use]
     pub fn producers(&self, topic: &str) -> Vec<Producer<'_>> {
+        if let Some(member) = self.private_owner(topic) {
+            return vec![Producer { member, tombstoned: false }];
+        }
         let Some(handle) = self.names.find(topic, None) else { return Vec::new() };
         if self.names.mark(handle).is_dead() {
             return Vec::new();
@@ -479,8 +485,9 @@ impl View {
 
     /// Return the nodes that are away and have left messages of this topic, as far as is known, which others serve.
     pub fn failed_over(&self, topic: &str) -> impl Iterator<Item = NodeId> {
-        // Nobody keeps copies of ephemeral topics.
-        let is_kept = !topic.ends_with("#ephemeral") && !self.was_deleted(topic);
+        // Nobody keeps copies of ephemeral or private topics.
+        let is_kept =
+            !topic.ends_with("#ephemeral") && !amqp::is_exclusive(topic) && !self.was_deleted(topic);
         let owners = self.failover_nodes.keys().copied().filter(move |_| is_kept);
         // The owner may have died before this node heard of the topic. Whoever serves it holds a topic of that name.
         let handle = self.names.find(topic, None);

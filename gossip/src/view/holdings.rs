@@ -29,6 +29,9 @@ impl View {
     /// for all with its topic, since its consumers open links to them.
     #[must_use]
     pub fn holds_channel(&self, id: NodeId, topic: &str, channel: &str) -> bool {
+        if let Some(owner) = self.private_channel_owner(topic, channel) {
+            return owner.peer.id == id;
+        }
         let [topic, channel] = [None, Some(channel)].map(|channel| self.names.find(topic, channel));
         self.held_by(id).zip(channel).is_some_and(|(held, channel)| {
             holds(held, channel) || (self.follows(id, held, topic) && self.is_implied(channel))

@@ -166,7 +166,8 @@ impl<'a> Content<'a> {
 
     /// Whether this is no message. Each needs a body, except for a CloudEvent or one of AMQP, whose attributes may be all that it has.
     pub fn is_void(self) -> bool {
-        self.body.is_empty() && ["ce-specversion", amqp::PROPERTIES].iter().all(|it| self.headers.get(it).is_none())
+        self.body.is_empty()
+            && ["ce-specversion", amqp::PROPERTIES].iter().all(|it| self.headers.get(it).is_none())
     }
 
     /// The bytes that [`published`](Self::published) reads.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, amqp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -45,8 +45,11 @@ impl Changes {
         self.noted.lock().latest
     }
 
-    /// Note that a topic or one of its channels was created or deleted.
+    /// Note that a topic or one of its channels was created or deleted. The mesh hears nothing of private topics.
     pub(super) fn note(&self, topic: &TopicName, channel: Option<&ChannelName>) {
+        if amqp::is_exclusive(topic.as_str()) {
+            return;
+        }
         let mut noted = self.noted.lock();
         noted.latest += 1;
         noted.topics.entry(topic.clone()).or_default().extend(channel.cloned());

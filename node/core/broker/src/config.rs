@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bruit_journal::matches;
-use bruit_wire::TopicName;
+use bruit_wire::{TopicName, amqp};
 
 /// Default for [`Limits::max_deferred_publishes`].
 const DEFERRED_PUBLISHES_MAX: usize = 1_000_000;
@@ -240,9 +240,14 @@ impl ReplicationConfig {
     #[must_use]
     pub fn covers(&self, topic: &TopicName) -> bool {
         self.copies > 1
-            && !topic.is_ephemeral()
+            && can_be_copied(topic)
             && !self.uncopied.iter().any(|pattern| matches(pattern, topic.as_str()))
     }
+}
+
+/// Ephemeral and private topics end with their node's process, so no policy gives them copies.
+pub(crate) fn can_be_copied(topic: &TopicName) -> bool {
+    !topic.is_ephemeral() && !amqp::is_exclusive(topic.as_str())
 }
 
 /// Which quantiles to show of the time from publish to FIN.

@@ -20,7 +20,7 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use bruit_delivery::{client::Client, dead_letters::is_dead_letter_channel};
-use bruit_wire::ChannelName;
+use bruit_wire::{ChannelName, amqp};
 
 use crate::{channel::Channel, gaps::Gaps, log::commits::Ticket, registry::Broker, topic::Topic};
 
@@ -88,7 +88,7 @@ impl Broker {
     }
 
     /// Delete a channel with all its messages, close its consumers' connections, and delete an ephemeral topic
-    /// with its last channel. Return `None` if the channel with this number is gone.
+    /// with its last channel. A private one goes with its queue. Return `None` if the channel with this number is gone.
     pub fn delete_channel(&self, topic: &Arc<Topic>, name: &str, number: u64) -> Option<Ticket> {
         let ticket = topic.delete_channel(name, number)?;
         for left in self.left_of(topic.key().as_str()) {
@@ -96,7 +96,8 @@ impl Broker {
                 left.delete_channel(name, channel.number());
             }
         }
-        if topic.name().is_ephemeral() && topic.channels().is_empty() && !topic.broadcasts().awaits_link() {
+        let is_unused = || topic.channels().is_empty() && !topic.broadcasts().awaits_link();
+        if (topic.name().is_ephemeral() && is_unused()) || (topic.is_private() && name == amqp::CHANNEL) {
             self.delete_topic(topic.name().as_str(), topic.number());
         }
         Some(ticket)

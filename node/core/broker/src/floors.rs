@@ -12,7 +12,7 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use bruit_journal::{LEFT_OUT, numbering::Numbering};
-use bruit_wire::TopicName;
+use bruit_wire::{TopicName, amqp};
 
 /// Most deleted topics whose end is remembered.
 const DELETED_MAX: usize = 16_384;
@@ -26,7 +26,7 @@ pub(crate) struct Floors {
     at_start: u64,
     /// No journalled message gets a lower number since this start.
     this_start: u64,
-    /// For ephemeral topics. Starts from the time at which the node started, because earlier numbers are not kept.
+    /// For ephemeral and private topics. Starts from the time at which the node started, because earlier numbers are not kept.
     ephemeral: u64,
     /// The topics that were deleted since this start.
     deleted: BTreeMap<TopicName, Deleted>,
@@ -66,7 +66,7 @@ impl Floors {
 
     /// The unknown numbers of a new topic. Its first message gets the one behind them.
     pub(crate) fn unknown(&self, name: &TopicName) -> Range<u64> {
-        if name.is_ephemeral() {
+        if ends_with_process(name) {
             return self.ephemeral..self.ephemeral;
         }
         let (from, first) =
@@ -77,7 +77,7 @@ impl Floors {
 
     /// Note that a topic was deleted. `unused` are the numbers between its last message and its next one.
     pub(crate) fn note_deleted(&mut self, name: &TopicName, unused: Range<u64>, reach: Reach) {
-        if name.is_ephemeral() {
+        if ends_with_process(name) {
             self.ephemeral = self.ephemeral.max(unused.end);
             return;
         }
@@ -111,4 +111,9 @@ impl Floors {
     pub(crate) const fn journalled(&self) -> u64 {
         self.journalled
     }
+}
+
+/// Whether a topic outlasts no restart, and has no copies. Its deletion then says nothing about the numbers of other topics.
+fn ends_with_process(name: &TopicName) -> bool {
+    name.is_ephemeral() || amqp::is_exclusive(name.as_str())
 }

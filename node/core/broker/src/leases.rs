@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bruit_delivery::queue::leases::{Delivery, Found, Outcome};
-use bruit_wire::{ChannelName, TopicKey, TopicName};
+use bruit_wire::{ChannelName, TopicKey, TopicName, amqp};
 use tokio::time::timeout;
 
 use crate::{log::commits::STALLED, parts::Leases};
@@ -53,7 +53,7 @@ impl Leases<'_> {
     ///
     /// A disk that is full, fails or hangs is not waited for: workers have to be able to drain it. Their answers are written later.
     pub async fn write_answers(&self, topic: &TopicName, channel: &ChannelName) {
-        if topic.is_ephemeral() || channel.is_ephemeral() {
+        if topic.is_ephemeral() || channel.is_ephemeral() || amqp::is_exclusive(topic.as_str()) {
             return;
         }
         let order = self.broker.policies().order(topic.as_str(), channel.as_str());

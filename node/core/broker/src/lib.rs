@@ -29,6 +29,7 @@ mod leases;
 mod log;
 mod opening;
 mod parts;
+mod private;
 mod quarantine;
 mod quotas;
 mod registry;
@@ -72,7 +73,8 @@ pub use self::{
     },
     opening::{Opening, Tasks},
     parts::{
-        DeadLettering, DedupeKeys, Failovers, Intake, LateNews, Leases, Outgoing, Repairs, ReplicaStore,
+        DeadLettering, DedupeKeys, Failovers, Intake, LateNews, Leases, Outgoing, PrivateTopics, Repairs,
+        ReplicaStore,
     },
     quotas::{Charge, QuotaUsage},
     registry::{Broker, JournalStats},

@@ -11,9 +11,9 @@ use std::{
 use bruit_delivery::{meter::Meters, read_cache::ReadCache};
 use bruit_env::{Env, exit::Exiting};
 use bruit_journal::{
-    JournalConfig, OpenError, RecoveryReport, admission::Admission, numbering::Numbering, upkeep,
+    JournalConfig, Op, OpenError, RecoveryReport, admission::Admission, numbering::Numbering, upkeep,
 };
-use bruit_wire::TopicName;
+use bruit_wire::{TopicName, amqp};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -25,7 +25,10 @@ use crate::{
     floors::Floors,
     full::Full,
     gaps::Gaps,
-    log::{commits::Commits, key_room::KeyRoom},
+    log::{
+        commits::{Change, Commits},
+        key_room::KeyRoom,
+    },
     quotas::Quotas,
     registry::{Broker, Checkpoints},
     regrouping::Regrouping,
@@ -91,10 +94,17 @@ impl Broker {
         } = bruit_journal::open(&journal, dir, env.clone()).await?;
         let numbering =
             if store.segments_with_bad_blocks().is_empty() { numbering } else { numbering.with_gap() };
+        let private =
+            Vec::from_iter(recovered.topics.extract_if(.., |topic| amqp::is_exclusive(&topic.state.name)));
         recovered.topics.iter_mut().for_each(|topic| numbering.apply(topic));
         let mut secret = [0; 16];
         env.entropy.fill(&mut secret);
         let commits = Commits::new(recovered.control, copies, &limits);
+        // Their connections have ended with the last process.
+        for topic in private {
+            let op = Op::TopicDeleted { end: 0 };
+            commits.change(Change::new(topic.state.name, String::new(), op, commits.next_change()));
+        }
         let shared = Arc::new(Shared {
             node,
             env: env.clone(),

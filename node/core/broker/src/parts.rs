@@ -56,7 +56,17 @@ pub struct Intake<'a> {
     pub(crate) broker: &'a Broker,
 }
 
+/// The topics that only this node knows: the exclusive queues of its AMQP connections.
+#[derive(Debug, Clone, Copy)]
+pub struct PrivateTopics<'a> {
+    pub(crate) broker: &'a Broker,
+}
+
 impl Broker {
+    pub const fn private(&self) -> PrivateTopics<'_> {
+        PrivateTopics { broker: self }
+    }
+
     pub const fn replicas(&self) -> ReplicaStore<'_> {
         ReplicaStore { broker: self }
     }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    iter,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -10,8 +11,8 @@ use std::{
 
 use bruit_env::Rising;
 use bruit_journal::{Replicas, admission::Refused};
-use bruit_policy::{EVENTS, Policies};
-use bruit_wire::{TopicKey, TopicName};
+use bruit_policy::{EVENTS, Policies, Policy};
+use bruit_wire::{ChannelName, TopicKey, TopicName, amqp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -33,9 +34,9 @@ use crate::{
 /// The topics and connections of a node.
 ///
 /// Its own methods find, create and delete topics, and wait for commits. The other subjects are parts:
-/// [`connections`](Self::connections), [`intake`](Self::intake), [`leases`](Self::leases), [`dead_letters`](Self::dead_letters) and
-/// [`dedupe`](Self::dedupe) for clients; [`outgoing`](Self::outgoing), [`replicas`](Self::replicas), [`failovers`](Self::failovers),
-/// [`repairs`](Self::repairs) and [`late_news`](Self::late_news) for the mesh.
+/// [`connections`](Self::connections), [`intake`](Self::intake), [`leases`](Self::leases), [`dead_letters`](Self::dead_letters),
+/// [`dedupe`](Self::dedupe) and [`private`](Self::private) for clients; [`outgoing`](Self::outgoing), [`replicas`](Self::replicas),
+/// [`failovers`](Self::failovers), [`repairs`](Self::repairs) and [`late_news`](Self::late_news) for the mesh.
 #[derive(derive_more::Debug)]
 #[debug("Broker {{ topics: {}, .. }}", topics.len())]
 pub struct Broker {
@@ -52,6 +53,8 @@ pub struct Broker {
     pub(super) beginnings: OnceLock<Box<dyn Beginnings>>,
     /// Serialises the creation and deletion of topics. Holds the first sequence numbers for new ones.
     floors: Mutex<Floors>,
+    /// The policies of private topics. Whoever changes the policies in force holds this, and takes it after `floors`.
+    private_policies: Mutex<BTreeMap<TopicName, Vec<Policy>>>,
     connections: Connections,
     pub(super) commit_count: AtomicU64,
     pub(super) sync_count: AtomicU64,
@@ -124,6 +127,7 @@ impl Broker {
             moving: tokio::sync::Mutex::default(),
             beginnings: OnceLock::new(),
             floors: Mutex::new(floors),
+            private_policies: Mutex::default(),
             commit_count: AtomicU64::new(0),
             sync_count: AtomicU64::new(0),
             fetched_back: AtomicU64::new(0),
@@ -221,7 +225,8 @@ impl Broker {
     /// Find the topic `name`, or create it.
     ///
     /// # Errors
-    /// The node is stopping, the journal cannot be written, or the limit on topics is reached.
+    /// The node is stopping, the journal cannot be written, or the limit on topics is reached. Or the topic is missing, and has a name
+    /// that only [an AMQP connection](Self::private) can create.
     pub fn topic_or_create(&self, name: &TopicName) -> Result<Arc<Topic>, Refused> {
         self.topic_or_new(name, false)
     }
@@ -246,16 +251,19 @@ impl Broker {
         if let Some(topic) = self.topic(name.as_str()) {
             return Ok(topic);
         }
+        if let Some(node) = amqp::node_of(name.as_str()) {
+            let why = format!(
+                "{name} is an exclusive queue of an AMQP connection at node {node:016x}: only that connection can create it"
+            );
+            return Err(Refused::Failed(why.into()));
+        }
         let beginnings = self.beginnings.get();
         let pauses = beginnings.map(|beginnings| beginnings.pauses(name)).unwrap_or_default();
         let floors = self.floors.lock();
         if let Some(topic) = self.topic(name.as_str()) {
             return Ok(topic);
         }
-        self.shared.admission.check_running()?;
-        if self.topic_count() >= self.shared.limits.max_topics && !self.is_reserved(name.as_str()) {
-            return Err(Refused::TooMany("topics"));
-        }
+        self.check_room_for(name)?;
         let unknown = floors.unknown(name);
         let topic = Topic::new(name.clone(), Arc::clone(&self.shared), unknown.clone(), is_restored);
         topic.created(unknown.start);
@@ -283,6 +291,58 @@ impl Broker {
         self.topics.insert(Arc::clone(&topic));
         self.shared.changes.note(name, None);
         Ok(topic)
+    }
+
+    fn check_room_for(&self, name: &TopicName) -> Result<(), Refused> {
+        self.shared.admission.check_running()?;
+        if self.topic_count() >= self.shared.limits.max_topics && !self.is_reserved(name.as_str()) {
+            return Err(Refused::TooMany("topics"));
+        }
+        Ok(())
+    }
+
+    /// See [`PrivateTopics::create`](crate::PrivateTopics::create).
+    pub(super) fn create_private(
+        &self,
+        name: &TopicName,
+        channel: &ChannelName,
+        policies: Vec<Policy>,
+    ) -> Result<Arc<Topic>, Refused> {
+        let floors = self.floors.lock();
+        if self.topic(name.as_str()).is_some() {
+            return Err(Refused::Failed(format!("{name} exists already").into()));
+        }
+        self.check_room_for(name)?;
+
+        // Held until the topic can be found, so that no change of the mesh's policies passes it by.
+        let mut private = self.private_policies.lock();
+        self.set_private_policies(&mut private, name, policies);
+        let unknown = floors.unknown(name);
+        let topic = Topic::new(name.clone(), Arc::clone(&self.shared), unknown.clone(), false);
+        topic.created(unknown.start);
+        match topic.channel_or_create(channel) {
+            Ok(channel) => channel.note_beginning(),
+            Err(refused) => {
+                topic.delete();
+                self.set_private_policies(&mut private, name, Vec::new());
+                return Err(refused);
+            }
+        }
+        self.topics.insert(Arc::clone(&topic));
+        Ok(topic)
+    }
+
+    fn set_private_policies(
+        &self,
+        private: &mut BTreeMap<TopicName, Vec<Policy>>,
+        name: &TopicName,
+        policies: Vec<Policy>,
+    ) {
+        if policies.is_empty() && private.remove(name).is_none() {
+            return;
+        }
+        private.extend((!policies.is_empty()).then(|| (name.clone(), policies.clone())));
+        self.put_in_force(self.policies().with_topics(iter::once((name.as_str(), policies))));
     }
 
     /// Delete a topic with its channels and all their messages, those of absent owners too. Return `None` if the topic
@@ -313,6 +373,9 @@ impl Broker {
         // Unknown numbers at the end may stand for messages of a later topic of this name, which the disk has lost.
         let first_unknown = topic.with_tail(|tail| tail.first_lost_at_end());
         floors.note_deleted(topic.name(), first_unknown.map_or(next, |first| first.min(next))..next, reach);
+        if topic.is_private() {
+            self.set_private_policies(&mut self.private_policies.lock(), topic.name(), Vec::new());
+        }
         drop(floors);
         for left in self.left_of(name) {
             self.served.remove(left.key().as_str(), left.number());
@@ -346,23 +409,50 @@ impl Broker {
         self.shared.policies()
     }
 
-    /// Follow these policies from now on, in place of those before.
+    /// Follow these policies from now on, in place of those before. Private topics keep their own.
     pub fn set_policies(&self, policies: Policies) {
-        self.follow(policies, || self.topics().chain(self.failovers().topics()));
+        let private = self.private_policies.lock();
+        let own = private.iter().map(|(name, own)| (name.as_str(), own.clone()));
+        let policies =
+            self.put_in_force(if private.is_empty() { policies } else { policies.with_topics(own) });
+        drop(private);
+        self.follow(&policies, self.topics().chain(self.failovers().topics()));
     }
 
-    /// Follow policies that differ from those before only for these topics.
-    pub fn set_policies_of<'a>(&self, policies: Policies, topics: impl Iterator<Item = &'a str>) {
-        self.follow(policies, || topics.flat_map(|name| self.topics_named(name)));
+    /// Follow the policies that `change` makes of those in force. They may differ only for these topics.
+    ///
+    /// `change` runs while no private topic can come or go, so it must not call the broker.
+    pub fn set_policies_of<'a>(
+        &self,
+        topics: impl Iterator<Item = &'a str> + Clone,
+        change: impl FnOnce(&Policies) -> Policies,
+    ) {
+        let private = self.private_policies.lock();
+        let own = topics.clone().filter_map(|name| Some((name, private.get(name)?.clone())));
+        let (own, policies) = (Vec::from_iter(own), change(&self.policies()));
+        let policies =
+            self.put_in_force(if own.is_empty() { policies } else { policies.with_topics(own.into_iter()) });
+        drop(private);
+        self.follow(&policies, topics.flat_map(|name| self.topics_named(name)));
     }
 
-    fn follow<T: Iterator<Item = Arc<Topic>>>(&self, policies: Policies, concerned: impl FnOnce() -> T) {
+    /// A channel that is made from now on follows these policies by itself.
+    fn put_in_force(&self, policies: Policies) -> Arc<Policies> {
         let policies = Arc::new(policies);
-        // First this: a channel that is made meanwhile follows them by itself. The old ones are freed outside the lock.
+        // The old ones are freed outside the lock.
         let before = std::mem::replace(&mut *self.shared.policies.lock(), Arc::clone(&policies));
         self.shared.quotas.follow(&before, &policies);
-        for topic in concerned() {
-            topic.follow_policies(&policies);
+        policies
+    }
+
+    fn follow(&self, policies: &Policies, concerned: impl Iterator<Item = Arc<Topic>>) {
+        for topic in concerned {
+            if topic.is_private() {
+                // It may be younger than `policies`, which then lack its own.
+                topic.follow_policies(&self.policies());
+            } else {
+                topic.follow_policies(policies);
+            }
         }
         self.shared.have_policies.notify_one();
     }

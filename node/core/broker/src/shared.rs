@@ -17,7 +17,7 @@ use bruit_policy::{
     Keep, Policies,
     standing::{PolicyTrust, Ruling},
 };
-use bruit_wire::{TopicKey, TopicName};
+use bruit_wire::{TopicKey, TopicName, amqp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -25,7 +25,7 @@ use crate::{
     changes::Changes,
     channel_list::ChannelList,
     clock::Clock,
-    config::{LatencyConfig, Limits},
+    config::{LatencyConfig, Limits, can_be_copied},
     damage_reports::DamageReports,
     full::Full,
     gaps::Gaps,
@@ -168,7 +168,8 @@ impl Shared {
     /// Whether publishes to a topic are synced before `OK`.
     pub(super) fn syncs(&self, topic: &TopicName, policies: &Policies) -> bool {
         let here = || self.journal.durability_of(topic);
-        policies.durability(topic.as_str()).unwrap_or_else(here) == Durability::Fsync
+        !amqp::is_exclusive(topic.as_str())
+            && policies.durability(topic.as_str()).unwrap_or_else(here) == Durability::Fsync
     }
 
     /// Whether other nodes should keep a topic's messages.
@@ -178,7 +179,7 @@ impl Shared {
             return config.copies > 1;
         }
         match policies.copies(topic.as_str(), config.copies) {
-            Some(copies) => copies > 1 && config.copies > 1 && !topic.is_ephemeral(),
+            Some(copies) => copies > 1 && config.copies > 1 && can_be_copied(topic),
             None => config.covers(topic),
         }
     }

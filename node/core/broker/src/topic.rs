@@ -15,7 +15,7 @@ use bruit_delivery::{
 };
 use bruit_journal::{Durability, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet};
 use bruit_policy::Policies;
-use bruit_wire::{ChannelName, TopicKey, TopicName};
+use bruit_wire::{ChannelName, TopicKey, TopicName, amqp};
 use parking_lot::Mutex;
 
 use crate::{
@@ -192,6 +192,11 @@ impl Topic {
     /// Whether the topic is kept on disk.
     pub(super) fn is_journalled(&self) -> bool {
         !self.name().is_ephemeral()
+    }
+
+    /// Whether [only this node knows](crate::PrivateTopics) the topic.
+    pub fn is_private(&self) -> bool {
+        amqp::is_exclusive(self.name().as_str())
     }
 
     /// Take and deliver messages as the policies say from now on.
@@ -385,7 +390,9 @@ impl Topic {
         let mut core = self.core.lock();
         core.deleted = true;
         std::mem::take(&mut core.channels).into_values().for_each(|channel| channel.delete());
-        (self.change(&mut core, None, Op::TopicDeleted { end: next }), next)
+        // The next start takes all numbers below `end` for deleted, in any topic that the disk has lost.
+        let end = if self.is_private() { 0 } else { next };
+        (self.change(&mut core, None, Op::TopicDeleted { end }), next)
     }
 
     /// Record in the journal that the topic exists.

@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_journal::{matches, replay::DEAD_SUFFIX};
-use bruit_wire::{ChannelName, nsq::Headers};
+use bruit_wire::{ChannelName, amqp, nsq::Headers};
 
 use super::{ERRORS, EVENTS, Key, Policies, Value};
 
@@ -199,9 +199,10 @@ impl Policies {
     }
 }
 
-/// An ephemeral topic has no copies, so nobody could take over from its home. Each node writes its own events.
+/// An ephemeral topic has no copies, so nobody could take over from its home. Each node writes its own events. An exclusive queue is
+/// at one node anyway.
 fn can_have_home(topic: &str) -> bool {
-    !topic.ends_with(EPHEMERAL_SUFFIX) && topic != EVENTS && topic != ERRORS
+    !topic.ends_with(EPHEMERAL_SUFFIX) && topic != EVENTS && topic != ERRORS && !amqp::is_exclusive(topic)
 }
 
 /// Whether a channel can keep one order across homes. Dead letters come in the order of their deaths, and an ephemeral channel

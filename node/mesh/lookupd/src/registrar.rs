@@ -174,7 +174,7 @@ impl Registrar {
 
     fn held(&self) -> BTreeSet<Name> {
         let mut held = BTreeSet::new();
-        for topic in self.broker.topics().filter(|topic| !topic.is_hidden()) {
+        for topic in self.broker.topics().filter(|topic| !topic.is_hidden() && !topic.is_private()) {
             let channels = topic.channels();
             // A classic nsqd would make them too, and fill them with all that is published.
             let named = channels.iter().filter(|channel| !is_dead_letter_channel(channel.name()));

@@ -111,7 +111,8 @@ impl Relays {
             }
             let created = is_new.then(|| self.broker.barrier());
             let history = history.unwrap_or_else(|| History::new(Instant::now()));
-            let feed = (reach == Reach::Mesh).then(|| self.join(names, client, history));
+            let feed =
+                (reach == Reach::Mesh && !topic.is_private()).then(|| self.join(names, client, history));
             let (relays, client) = (Arc::clone(self), Arc::clone(client));
             return Ok((Subscription { relays, client, topic, channel, feed }, created));
         }

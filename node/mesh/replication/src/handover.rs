@@ -238,7 +238,8 @@ impl Replication {
 
     async fn await_own(&self, safety: &Safety, awaited: &mut Awaited) {
         for topic in self.broker.topics() {
-            if self.is_unread_ephemeral(&topic) {
+            // A private topic goes with its connection, which a drain closes.
+            if topic.is_private() || self.is_unread_ephemeral(&topic) {
                 continue;
             }
             if !(safety.has_backlog() && topic.is_replicated()) {

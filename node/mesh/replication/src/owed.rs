@@ -14,6 +14,7 @@ use std::{
     fmt::{self, Display},
 };
 
+use bruit_broker::Topic;
 use bruit_control::{Control, Extent, Fate};
 use bruit_gossip::{NodeId, View};
 use bruit_wire::{
@@ -205,7 +206,7 @@ impl Replication {
 
     /// The messages that are to have no copy.
     pub(super) fn unreplicated(&self) -> Option<Owed> {
-        let topics = self.broker.topics().filter(|it| !it.is_replicated() && !it.name().is_ephemeral());
+        let topics = self.broker.topics().filter(|it| !it.is_replicated() && outlasts_process(it));
         let counts = topics.map(|topic| (topic.name().clone(), topic.replication().backlog_count()));
         Some(Owed::new(Duty::Unreplicated, self.mesh.node_id(), Fate::Stranded, counts))
             .filter(|it| it.messages() > 0)
@@ -326,7 +327,7 @@ impl Replication {
         }
 
         let mut kept = Vec::new();
-        for topic in self.broker.topics().filter(|it| !it.is_reserved() && !it.name().is_ephemeral()) {
+        for topic in self.broker.topics().filter(|it| !it.is_reserved() && outlasts_process(it)) {
             let first = topic.positions().first_within(partition.age_ms).await;
             kept.push((
                 topic.name().clone(),
@@ -348,4 +349,9 @@ impl Replication {
         }
         kept
     }
+}
+
+/// Whether anybody expects a topic's messages to be there after this node has stopped.
+fn outlasts_process(topic: &Topic) -> bool {
+    !topic.name().is_ephemeral() && !topic.is_private()
 }

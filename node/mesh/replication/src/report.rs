@@ -131,7 +131,8 @@ impl Replication {
             return lacking;
         }
         let policies = policies.with_topics(std::iter::empty()).keeping_all(false);
-        let topics = self.broker.topics().chain(self.broker.failovers().topics());
+        let topics =
+            self.broker.topics().filter(|it| !it.is_private()).chain(self.broker.failovers().topics());
         let kept = topics.filter(|it| !it.is_reserved() && policies.history(it.name().as_str()).is_some());
         lacking.min(kept.map(|topic| topic.positions().stored(u64::MAX).count()).sum())
     }

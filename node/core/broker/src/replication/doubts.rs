@@ -21,8 +21,9 @@ impl ReplicaStore<'_> {
     /// there is none, so that nothing has been repaired.
     pub fn end_doubts(&self, has_replicas: bool) {
         self.broker.shared().store.doubts().clear_own();
-        let is_only_here =
-            |topic: Arc<Topic>| topic.is_journalled() && !topic.is_hidden() && !topic.is_replicated();
+        let is_only_here = |topic: Arc<Topic>| {
+            topic.is_journalled() && !topic.is_private() && !topic.is_hidden() && !topic.is_replicated()
+        };
         let are_repaired = has_replicas && !self.broker.topics().any(is_only_here);
         self.broker.quarantine.lock().unread.are_own_repaired = are_repaired;
     }

@@ -22,7 +22,7 @@ use bruit_journal::{
     writer::Full,
 };
 use bruit_policy::EVENTS;
-use bruit_wire::TopicKey;
+use bruit_wire::{TopicKey, amqp::is_exclusive};
 use bytes::Bytes;
 use tokio::time::{Instant, Sleep};
 
@@ -320,7 +320,8 @@ impl Committer {
                 let record = NewRecord::Redelivered { topic, channel, redeliveries };
                 self.append_record(&record, copied, served).await?;
             }
-            (written.writes, written.syncs) = (true, true);
+            written.writes = true;
+            written.syncs |= !is_exclusive(topic);
         }
         // Messages of a topic that was deleted meanwhile are dropped.
         for Publishes { topic, staged } in &mut written.topics {
@@ -356,7 +357,7 @@ impl Committer {
                 let record = NewRecord::Redelivered { topic, channel: name, redeliveries };
                 self.append_record(&record, copied, served).await?;
                 // Elsewhere the same messages may be finished as soon as this is settled.
-                written.syncs = true;
+                written.syncs |= !is_exclusive(topic);
             }
             for spans in pending.finished.chunks(ENTRIES_MAX) {
                 let record = NewRecord::Finished { topic, channel: name, spans };
@@ -367,7 +368,7 @@ impl Committer {
                 self.append_record(&record, copied, served).await?;
             }
             written.writes |= !pending.is_empty();
-            if !pending.is_empty() && shared.journal.durability == Durability::Fsync {
+            if !pending.is_empty() && shared.journal.durability == Durability::Fsync && !is_exclusive(topic) {
                 self.sync_at.get_or_insert_with(|| Instant::now() + FINISHED_SYNC);
             }
         }

@@ -18,6 +18,7 @@ mod keys;
 mod late;
 mod limits;
 mod model;
+mod private;
 mod ranges;
 mod replays;
 mod replicas;

@@ -61,7 +61,10 @@ async fn undo(core: &Core, together: &[PolicyChange], configured: &[Policy]) {
         }
     }
 
-    for log in core.broker.topics().chain(core.broker.failovers().topics()) {
+    // The policies of a private topic are its own, and are not among those `before`.
+    for log in
+        core.broker.topics().filter(|topic| !topic.is_private()).chain(core.broker.failovers().topics())
+    {
         for (&policy, &since) in &earliest {
             for channel in log.relaxed_channels(policy, &before) {
                 let dropped = log.take_drops(&channel, policy, &before, since).await;

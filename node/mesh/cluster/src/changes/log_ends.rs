@@ -19,7 +19,7 @@ pub(crate) async fn note(changes: &Arc<Changes>, topics: Vec<Arc<Topic>>) {
     let core = &changes.core;
     let policies = core.broker.policies();
     let mut ends = Vec::new();
-    for topic in topics.iter().filter(|topic| !topic.is_reserved()) {
+    for topic in topics.iter().filter(|topic| !topic.is_reserved() && !topic.is_private()) {
         let Some(keep) = policies.keep(topic.name().as_str()) else { continue };
         let Some(end) = topic.messages().messages_end() else { continue };
         let owner = topic.key().owner().map_or(core.id(), NodeId::new);

@@ -176,11 +176,13 @@ fn changed_topics<'a>(view: &'a View, followed: &'a View, before: &Policies) -> 
 
 /// Like [`apply`], if only the homes, channels or own policies of these topics have changed. Thousands of queues may each have their own.
 fn apply_to(topics: &BTreeSet<&str>, view: &Arc<View>, broker: &Broker, configured: &[Policy]) -> Arc<View> {
-    let policies =
-        broker.policies().with_topics(topics.iter().map(|topic| (*topic, naming(view, configured, topic))));
-    let policies = policies.with_gates(topics.iter().map(|topic| (*topic, gates_of(view, topic))));
-    let policies = policies.with_channels(topics.iter().map(|topic| (*topic, view.lasting_channels(topic))));
-    broker.set_policies_of(policies, topics.iter().copied());
+    let topics = topics.iter().copied();
+    broker.set_policies_of(topics.clone(), |before| {
+        before
+            .with_topics(topics.clone().map(|topic| (topic, naming(view, configured, topic))))
+            .with_gates(topics.clone().map(|topic| (topic, gates_of(view, topic))))
+            .with_channels(topics.map(|topic| (topic, view.lasting_channels(topic))))
+    });
     Arc::clone(view)
 }
 

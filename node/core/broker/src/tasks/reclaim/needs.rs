@@ -41,6 +41,8 @@ pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     let mut retention = topic.retention();
     let awaited = match topic.key().is_replica() {
         true => Vec::from_iter(broker.late_news().kept_for_unheard(topic.key())),
+        // No other node can create a channel of it.
+        false if topic.is_private() => Vec::new(),
         // Finding a time takes reads, which a backlog that nobody has touched can do without.
         false if topic.positions().stored(retention.mark).difference(&retention.backlog()).is_empty() => {
             Vec::new()

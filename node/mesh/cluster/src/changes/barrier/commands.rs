@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_gossip::{BoundaryId, Excerpt, Member, Name, NodeId, Verb, View};
+use bruit_gossip::{BoundaryId, Excerpt, Member, Name, NodeId, Producer, Verb, View};
 use bruit_journal::admission::Refused;
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 use tokio::{
@@ -265,7 +265,10 @@ pub(crate) async fn remove_everywhere(
     let channel = name.channel.as_ref().map(ChannelName::as_str);
     let is_held = !holders.is_empty()
         || (verb == Verb::Delete && !core.absent(&view, name.topic.as_str(), channel).is_empty());
-    if !is_held && core.made_ms(&name).is_none() && !view.knows_name(&name) {
+    // The view knows any private name, so only the answer of its node tells whether it exists.
+    let has_answered = |it: &Producer<'_>| command.has_prepared(it.member.peer.id);
+    let is_denied = name.is_private() && view.producers(name.topic.as_str()).iter().all(has_answered);
+    if !is_held && core.made_ms(&name).is_none() && (is_denied || !view.knows_name(&name)) {
         return Ok(None);
     }
 
