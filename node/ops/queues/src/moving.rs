@@ -3,6 +3,8 @@
 //! A mover pulls a batch, stores it in the target, and only then finishes it. A crash can leave a message in both places, but never
 //! in neither.
 
+mod causes;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_delivery::{dead_letters::dead_letter_channel, queue::leases::Outcome};
