@@ -42,6 +42,34 @@ impl FaultProxy {
         Self { board: Arc::clone(board), node, is_http: false }.connect_with(name, usize::MAX)
     }
 
+    /// Connect the [AMQP client](crate::amqp_client), which reads while it works. No tap can `describe` it to the faults.
+    pub(crate) fn connect_amqp(
+        board: &Arc<Board>,
+        node: usize,
+        name: &str,
+        describe: impl FnOnce(&mut Client),
+    ) -> io::Result<Conn> {
+        let fault_proxy = Self { board: Arc::clone(board), node, is_http: false };
+        if !fault_proxy.accepts(&board.now.lock()) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        let number = board.change(|now| {
+            let number = fault_proxy.admit(now, name, false);
+            now.clients.entry(number).and_modify(describe);
+            number
+        });
+        let (commands, answers) = (duplex(CHUNK), duplex(usize::MAX));
+        let passage = Passage::new(Arc::clone(board), number, name, Protocol::Amqp, ClientEnd::Plain);
+        board.spawn(passage.run(
+            Conn { reader: Box::new(commands.1), writer: Box::new(answers.1) },
+            async move {
+                let address = fault_proxy.inside().ok_or(io::ErrorKind::ConnectionRefused)?;
+                fault_proxy.board.env.net.connect(address).await
+            },
+        ));
+        Ok(Conn { reader: Box::new(answers.0), writer: Box::new(commands.0) })
+    }
+
     /// The settings of a `bruit-client` that begins with a node, and reaches all nodes through their fault proxies.
     pub(crate) fn client(board: &Arc<Board>, node: usize, name: &str) -> Builder {
         let port =

@@ -4,7 +4,8 @@
 //! node on its [`host`], copies or damages its [`drive`], stops the user's [`program`], or records the fault on the
 //! [`board`], the run's shared state. Each node's [`faulty`] disk and network and its [`process`] consult the board, as do
 //! the [`link`]s between nodes, and the
-//! [`fault_proxy`], a proxy between the clients and a node. [`load`] runs the producers and consumers that the plan asks for.
+//! [`fault_proxy`], a proxy between the clients and a node. [`load`] runs the producers and consumers that the plan asks for,
+//! and [`bindings`] the clients of its exchanges. Those that speak AMQP record what they are told themselves.
 //! Packets between nodes wait for their hosts' [`line`](mod@line)s, and count as [`traffic`].
 //!
 //! The fault proxy's [`tap`] or [`http_tap`] decodes the traffic, also that of [`sqs`] and to an [`application`], and records each message's fate in the [`ledger`], and the [`observer`]
@@ -17,9 +18,14 @@
 //! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`], [`binary`] and
 //! [`program`] touch the operating system.
 
+mod ack_tap;
+pub mod amqp_client;
+mod amqp_consuming;
+mod amqp_publishing;
 mod answering;
 mod application;
 mod binary;
+mod bindings;
 mod board;
 mod cpu;
 mod damage;

@@ -16,6 +16,8 @@ use tokio::{
 };
 
 use crate::{
+    amqp_consuming::subscribe_at,
+    amqp_publishing::AmqpPublisher,
     application,
     board::Board,
     fault_proxy::FaultProxy,
@@ -43,7 +45,7 @@ const SLACK: Duration = Duration::from_millis(10);
 const BATCH_MAX: usize = 1 << 20;
 /// The same if it begins with a message that has failed. On a slow link, ever larger retries would all time out.
 const RETRIED_BATCH_MAX: usize = 64 << 10;
-/// Most messages in a batch that is deferred.
+/// Most messages in a batch that is deferred, or sent over AMQP.
 const DEFERRED_BATCH_MAX: usize = 1000;
 /// The same over HTTP, where each one waits for the answer to the one before.
 const POSTED_BATCH_MAX: usize = 20;
@@ -78,7 +80,7 @@ impl Outbox {
         // Each deferred message is a command of its own, and one failure has the whole batch published again.
         let most = match producer.protocol {
             Protocol::Nsq if producer.defer.is_zero() => usize::MAX,
-            Protocol::Nsq => DEFERRED_BATCH_MAX,
+            Protocol::Nsq | Protocol::Amqp => DEFERRED_BATCH_MAX,
             _ => POSTED_BATCH_MAX,
         };
         let largest = if self.again.is_empty() {
@@ -170,6 +172,7 @@ async fn produce_steadily(
     let publish_at = |node: usize| async move {
         let (mut publisher, mut is_connected) = (Publisher::new(board, &producer.name, node), false);
         publisher.has_headers = key_prefix.is_some();
+        let mut over_amqp = AmqpPublisher::new(board, producer, node);
         loop {
             if producer.beside.is_some() && producer.buffer.is_none() && !is_connected {
                 Observer::new(board).await_readiness(node).await;
@@ -203,6 +206,7 @@ async fn produce_steadily(
                     board.publishing(producer, &bodies, publish).await
                 }
                 Protocol::Sqs => send_all(board, producer, node, &numbers, &bodies).await,
+                Protocol::Amqp => over_amqp.publish(&numbers, &bodies, key_prefix).await,
                 _ => post_all(board, producer, node, &numbers, &bodies, key_prefix).await,
             };
             is_connected = outcome.is_ok();
@@ -369,6 +373,7 @@ pub(crate) async fn consume<F: Future<Output = ()>>(
                     Protocol::Nsq => consume_at(board, consumer, *node, &mut work).await,
                     Protocol::Http => pull_at(board, consumer, *node, &mut staying, &mut work).await,
                     Protocol::Sqs => receive_at(board, consumer, *node, &mut work).await,
+                    Protocol::Amqp => subscribe_at(board, consumer, *node, &mut work).await,
                     Protocol::Push => application::serve(board, consumer, &mut work).await,
                 };
                 sleep(consumer.reconnect.max(TICK)).await;

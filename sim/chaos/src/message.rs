@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// After how long a message that a consumer has failed at comes again.
-const REQUEUE_MS: u64 = 100;
+pub(crate) const REQUEUE_MS: u64 = 100;
 
 /// The delay that a consumer names when it gives a message back, in ms. One with `poison` leaves that to the policy `backoff`.
 pub(crate) fn requeue_ms(plan: &Plan, consumer: &Consumer) -> u64 {

@@ -45,8 +45,9 @@ use self::{
     strike::{Stage, Strike},
 };
 use crate::{
-    application,
+    amqp_client, amqp_publishing, application,
     audit::Violations,
+    bindings,
     board::{Addresses, Board},
     examiner::Examiner,
     fault_proxy::FaultProxy,
@@ -138,6 +139,7 @@ impl Nemesis {
     #[bruit_env::compiled_once(local)]
     pub async fn prepare(&self) -> Result<()> {
         Observer::new(&self.board).prepare().await?;
+        amqp_publishing::prepare(&self.board).await?;
         sqs_client::prepare(&self.board).await
     }
 
@@ -171,6 +173,7 @@ impl Nemesis {
         for topic in &plan.readers {
             board.spawn(reading::read(Arc::clone(board), topic.clone()));
         }
+        bindings::start(board, self.seed);
         let consumers = plan.consumers.iter().flat_map(|group| {
             (1..=group.count)
                 .map(|number| Consumer { name: format!("{} {number}", group.name), ..group.clone() })
@@ -338,6 +341,19 @@ impl Nemesis {
     /// As [`connect`](Self::connect).
     pub fn connect_http(&self, client: &str, node: &str) -> io::Result<Conn> {
         FaultProxy::connect_http(&self.board, self.position_of(node)?, client)
+    }
+
+    /// The same over AMQP. With a `heartbeat_s` of 0 there are no heartbeats.
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect), or the node turns the client away.
+    pub async fn connect_amqp(
+        &self,
+        client: &str,
+        node: &str,
+        heartbeat_s: u16,
+    ) -> Result<amqp_client::Connection> {
+        amqp_client::Connection::to(&self.board, self.position_of(node)?, client, heartbeat_s).await
     }
 
     /// The settings of a `bruit-client` that is given one of the plan's nodes, and finds the others.

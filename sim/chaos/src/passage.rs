@@ -21,6 +21,7 @@ use tokio::{
 };
 
 use crate::{
+    ack_tap::AckTap,
     board::{Board, Client, Cut},
     conduct::{Moment, Probe},
     http_tap::HttpTap,
@@ -70,6 +71,7 @@ impl Passage {
         let party = Party { client: name.to_owned(), node: board.plan.nodes[node].0.clone() };
         let tap: Box<dyn Tap> = match protocol {
             Protocol::Nsq => Box::new(NsqTap::new(Arc::clone(&board), number, party)),
+            Protocol::Amqp => Box::new(AckTap),
             _ => Box::new(HttpTap::new(Arc::clone(&board), number, party, protocol == Protocol::Push)),
         };
         Self {

@@ -23,8 +23,20 @@ impl Aliases {
         let known = self.0.entry(queue.to_owned()).or_default();
         let first = *known.by_content.entry((body, stamp_ms)).or_insert(*id);
         if is_uuid(&first) != is_uuid(id) {
+            let first = *known.by_alias.get(&first).unwrap_or(&first);
             known.by_alias.insert(*id, first);
         }
+    }
+
+    /// Record that an `id` is that of the message which was `first` delivered under another.
+    pub(crate) fn add(&mut self, queue: &str, id: &Id, first: Id) {
+        self.0.entry(queue.to_owned()).or_default().by_alias.insert(*id, first);
+    }
+
+    /// The ids under which the messages with a body were first delivered.
+    pub(crate) fn with_body(&self, queue: &str, body: u64) -> impl Iterator<Item = Id> {
+        let all = self.0.get(queue).map(|known| known.by_content.range((body, i64::MIN)..=(body, i64::MAX)));
+        all.into_iter().flatten().map(move |(_, id)| self.first(queue, id))
     }
 
     /// The id under which a message was first delivered.

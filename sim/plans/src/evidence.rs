@@ -7,6 +7,7 @@ use serde_json::Value;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::{
+    exchanges::Exchange,
     json::{list, number, text},
     plan::Protocol,
 };
@@ -59,6 +60,8 @@ pub struct Evidence {
     pub deletions: Vec<Deletion>,
     /// What each node has counted last, while the run waited for former hosts to be forgotten.
     pub census: BTreeMap<usize, Census>,
+    /// By their names: the exchanges of the plan's `[bindings]`.
+    pub exchanges: BTreeMap<String, Exchange>,
 }
 
 /// How many hosts a node knows of, itself included.
@@ -198,6 +201,9 @@ pub enum News {
     Finished(String, u64),
 }
 
+/// The error of a publish that AMQP has refused. That protocol gives no reason.
+pub const NACK: &str = "basic.nack";
+
 pub(crate) struct Refusal {
     pub(crate) node: String,
     /// `None` if it is not known which publish was meant.
@@ -222,6 +228,11 @@ pub struct Takeover {
 }
 
 impl Evidence {
+    /// Whether a topic is one of the lasting queues that are bound to an exchange.
+    pub fn is_bound(&self, topic: &str) -> bool {
+        self.exchanges.values().any(|it| it.queues.contains_key(topic))
+    }
+
     /// Record the channels in an `answer` of `/ui/data`, if all nodes had a part in it.
     pub fn count(&mut self, asked: &RangeInclusive<u64>, answer: &Value) {
         for topic in list(&answer["topics"]).iter().filter(|_| list(&answer["unanswered"]).is_empty()) {

@@ -155,6 +155,12 @@ pub enum Excuse {
     // Of hosts that are replaced.
     /// A host has been stopped for good since, while no node that stays was in its reach.
     Stranded,
+
+    // Of AMQP's bindings.
+    /// The node of the publish or of the binding has lost its disk before faults let all nodes hear of the binding.
+    LostUnheard,
+    /// The node of the publish has stopped while it was cut off from that of the exclusive queue.
+    StoppedApart,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

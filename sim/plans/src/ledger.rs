@@ -1,6 +1,8 @@
 //! The record of a run: what clients published, received and finished, and what happened to the nodes. Times are
 //! milliseconds since the plan began. Pure.
 
+mod nameless;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
@@ -12,6 +14,9 @@ use bruit_wire::nsq::MessageView;
 use http::HeaderMap;
 use serde::Serialize;
 
+pub use self::nameless::Identity;
+use self::nameless::Nameless;
+pub(crate) use self::nameless::is_made_up;
 pub use crate::attempts::fingerprint;
 pub use crate::id::Id;
 use crate::{
@@ -64,6 +69,7 @@ pub struct Ledger {
     /// Messages whose id a later message of the channel had too.
     pub(crate) displaced: BTreeMap<String, Vec<Delivered>>,
     pub(crate) aliases: Aliases,
+    nameless: Nameless,
     /// How many deliveries there have been.
     pub deliveries: u64,
     pub(crate) repeats: Vec<Repeat>,
@@ -378,7 +384,8 @@ impl Ledger {
         let MessageView { timestamp, attempts, id, body, .. } = *message;
         let published = self.clock(timestamp.unsigned_abs() / 1_000_000).min(now);
         let print = fingerprint(body);
-        if self.evidence.is_some() {
+        if self.evidence.is_some() && !is_made_up(id) {
+            self.note_named(queue, id, print);
             self.aliases.note(queue, id, print, timestamp / 1_000_000);
         }
         let id = &self.aliases.first(queue, id);

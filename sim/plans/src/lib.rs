@@ -12,6 +12,7 @@ pub mod buffered;
 pub mod conduct;
 pub mod cpu_share;
 pub mod evidence;
+pub mod exchanges;
 pub mod excuse;
 pub mod fault;
 mod figure;

@@ -13,7 +13,7 @@ pub(crate) mod lone_oks;
 pub(crate) mod stranded;
 mod terms;
 pub mod unused;
-mod versions;
+pub(crate) mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 

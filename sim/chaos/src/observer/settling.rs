@@ -15,6 +15,7 @@ use bruit_plans::{
     fault::Queue,
     loss::{self, Loss, Reason},
 };
+use bruit_wire::amqp::is_exclusive;
 use http::Method;
 use serde::Deserialize;
 use serde_json::Value;
@@ -22,9 +23,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{Observer, POLL_INTERVAL, follow_ups::FollowUps};
 use crate::{
-    audit::{misses_pub_sub, misses_replayed},
+    audit::{misses_bound, misses_pub_sub, misses_replayed},
     ledger::{Backlog, Id},
     leftovers,
+    plan::topic_of,
 };
 
 /// How long after the faults a message that no node shows may still turn up.
@@ -82,6 +84,7 @@ impl Observer {
             let mut backlogs = backlogs(&queues, since_ms);
             // Such a channel outlives a worker that pulls by a minute, and nobody comes back for it.
             backlogs.retain(|queue, _| !self.board.ledger.lock().uses.is_left(queue));
+            backlogs.retain(|queue, _| !self.is_of_bindings(queue));
             if self.board.plan.tests_program() {
                 for queue in with_deferred(&queues) {
                     scheduled.entry(queue).or_default();
@@ -117,6 +120,13 @@ impl Observer {
                 sleep(Duration::from_secs(1)).await;
             }
         }
+    }
+
+    /// Whether a `topic/channel` is a queue of the plan's `[bindings]`. Those have checks of their own.
+    fn is_of_bindings(&self, queue: &str) -> bool {
+        let (topic, ledger) = (topic_of(queue), self.board.ledger.lock());
+        let is_bound = ledger.evidence.as_ref().is_some_and(|it| it.is_bound(topic));
+        is_bound || (is_exclusive(topic) && !self.board.plan.bindings.is_empty())
     }
 
     /// A channel is not behind with the jobs that are `scheduled` for later, even if they fall due while others are awaited.
@@ -181,6 +191,7 @@ impl Observer {
         let (plan, ledger) = (&self.board.plan, self.board.ledger.lock());
         ledger.is_partial
             || misses_pub_sub(plan, &ledger)
+            || misses_bound(plan, &ledger)
             || loss::channels(plan, &ledger).iter().any(|queue| {
                 loss::judge(plan, &ledger, queue).count() > Some(0) || misses_replayed(plan, &ledger, queue)
             })

@@ -9,7 +9,7 @@ use super::{
     schedule::{Period, Schedule, before},
 };
 use crate::{
-    evidence::{Refusal, Takeover, Unanswered, Verdict},
+    evidence::{NACK, Refusal, Takeover, Unanswered, Verdict},
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
     ledger::Outage,
@@ -171,10 +171,11 @@ fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
     }
 }
 
-/// Whether a refusal says that a channel has as many messages as it may.
+/// Whether a refusal says that a channel has as many messages as it may, or cannot say why.
 fn names_max_depth(error: &str) -> bool {
     let words = Vec::from_iter(error.split([' ', ',', ':']));
-    error.contains("max-depth")
+    error == NACK
+        || error.contains("max-depth")
         || words.windows(4).any(|words| matches!(words, ["channel", _, "is", "full" | "full."]))
 }
 
@@ -183,7 +184,7 @@ fn names_quota(schedule: &Schedule<'_>, topic: Option<&str>, error: &str) -> boo
     let mut quotas = schedule.plan.policies.iter().filter(|it| it.key == "quota");
     quotas.any(|it| {
         topic.is_none_or(|topic| it.matches_topic(topic))
-            && error.contains(&format!("quota {} is full", it.pattern))
+            && (error == NACK || error.contains(&format!("quota {} is full", it.pattern)))
     })
 }
 

@@ -12,7 +12,7 @@ use crate::{
     excuse::{Excuse, first_excuse},
     ledger::{Delivered, Step},
     operations::Verb,
-    plan::{Consumer, Protocol},
+    plan::{AMQP_LEASE_MS, Consumer, Protocol},
     report::clock,
 };
 
@@ -82,13 +82,13 @@ fn hidden(
         return;
     }
 
-    // NSQ has no receipts, and a node that stops cuts off the pushes that take too long.
+    // NSQ and AMQP have no receipts, and a node that stops cuts off the pushes that take too long.
     let ends_with_node = match consumer.protocol {
-        Protocol::Nsq => true,
+        Protocol::Nsq | Protocol::Amqp => true,
         Protocol::Push => u128::from(lease_ms) > schedule.plan.config_of(node).stop_timeout.as_millis(),
         Protocol::Http | Protocol::Sqs => false,
     };
-    let has_connection = matches!(consumer.protocol, Protocol::Nsq | Protocol::Push);
+    let has_connection = matches!(consumer.protocol, Protocol::Nsq | Protocol::Push | Protocol::Amqp);
     let excuse = excuse(schedule, &consumer.queue, &period).or(first_excuse! {
         is_of_two_channels(schedule, &consumer.queue, message, &period) => Removed,
         is_left_unread(schedule, consumer, &period) => ConsumersAway,
@@ -170,7 +170,10 @@ fn answered(
 }
 
 fn lease_ms(schedule: &Schedule<'_>, consumer: &Consumer) -> u64 {
-    let usual = schedule.plan.config.limits.msg_timeout.as_millis() as u64;
+    let usual = match consumer.protocol {
+        Protocol::Amqp => AMQP_LEASE_MS,
+        _ => schedule.plan.config.limits.msg_timeout.as_millis() as u64,
+    };
     let (topic, channel) = consumer.queue.split_once('/').unwrap_or_default();
     let policies = &schedule.plan.policies;
     if matches!(consumer.protocol, Protocol::Nsq | Protocol::Sqs)

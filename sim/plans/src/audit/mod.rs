@@ -1,11 +1,12 @@
 //! Checks the mesh itself, in plans that say `audit = true`. Pure.
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
-//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`changes`], [`conduct`], [`departures`], [`home`],
+//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`bindings`], [`changes`], [`conduct`], [`departures`], [`home`],
 //! [`leases`], [`pace`], [`progress`], [`pub_sub`], [`queue`], [`read`], [`recovery`], [`removed`] and [`two_disks`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
 //! for which they ask the [`schedule`] of faults.
 
 mod backoff;
+mod bindings;
 mod buffers;
 mod changes;
 mod conduct;
@@ -29,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::disks::{Copy, DiskState, Disks};
 pub use self::{
+    bindings::misses_bound,
     departures::Aftermath,
     disks::{DAMAGE_FOUND_MS, DiskAudit, INTERVAL_MS},
     pub_sub::misses_pub_sub,
@@ -167,6 +169,10 @@ checks! {
     Unclaimed => "unclaimed",
     /// Nothing stays of a host that is gone for good.
     Growth => "growth",
+    /// A publish that AMQP confirms reaches every lasting queue that was bound before it.
+    Bindings => "bindings",
+    /// It reaches every such exclusive queue, while that keeps its connection.
+    Exclusive => "exclusive",
 }
 
 impl Tally {
@@ -237,6 +243,7 @@ impl Report {
                 progress::judge(&schedule, queue, &mut violations);
             }
         }
+        bindings::judge(&schedule, &mut violations);
         buffers::judge(&schedule, &mut violations);
         changes::judge(&schedule, &mut violations);
         pub_sub::judge(&schedule, &mut violations);

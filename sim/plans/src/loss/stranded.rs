@@ -19,7 +19,7 @@ const SHORT_OUTAGE_MS: u128 = 8000;
 const LEFT_MS: u64 = 10_000;
 
 /// When the last stranded host went, if its fault has that clause.
-pub(super) fn excused_until(plan: &Plan, ledger: &Ledger) -> Option<u64> {
+pub(crate) fn excused_until(plan: &Plan, ledger: &Ledger) -> Option<u64> {
     let has_clause =
         |it: &&Shutdown| ledger.faults.get(&it.fault).is_some_and(|(fault, _)| fault.excuses_stranded);
     let stranded = ledger.shutdowns.iter().filter(has_clause).filter(|it| is_stranded(plan, ledger, it));

@@ -42,9 +42,9 @@ struct Version<'a> {
 }
 
 /// What a run has asked of the policies so far.
-pub(super) struct Versions<'a> {
-    pub(super) plan: &'a Plan,
-    pub(super) ledger: &'a Ledger,
+pub(crate) struct Versions<'a> {
+    pub(crate) plan: &'a Plan,
+    pub(crate) ledger: &'a Ledger,
 }
 
 impl Versions<'_> {
@@ -81,7 +81,7 @@ impl Versions<'_> {
         let since = |addition: &Version<'_>| match addition.request {
             None => removals.is_empty().then_some(0),
             Some(request) => request.answered.filter(|_| {
-                self.lasts(request) && removals.iter().all(|removal| self.wins_over(request, *removal))
+                self.lasts(request) && removals.iter().all(|removal| self.wins_over(request, removal.request))
             }),
         };
         Some(additions.iter().filter_map(since).min().unwrap_or(u64::MAX)).filter(|until| *until > 0)
@@ -112,7 +112,7 @@ impl Versions<'_> {
 
         let successors = all.iter().filter_map(|next| {
             next.request.filter(|request| match is_stored && next.policy.key == version.policy.key {
-                true => self.wins_over(request, version),
+                true => self.wins_over(request, version.request),
                 false => stays_covered && !next.policy.is_default(),
             })
         });
@@ -122,7 +122,7 @@ impl Versions<'_> {
             && self.plan.changes_of(queue, "only").any(Policy::is_default);
         let deletions = deletions
             .into_iter()
-            .filter(|it| goes_with_queue && self.ledger.is_prompt(it) && self.knows(it, version));
+            .filter(|it| goes_with_queue && self.ledger.is_prompt(it) && self.knows(it, version.request));
         successors.chain(deletions).filter(|it| self.lasts(it)).min_by_key(|it| it.over())
     }
 
@@ -141,19 +141,21 @@ impl Versions<'_> {
         let since = same.request.map_or(0, |it| it.sent);
         let is_forgotten =
             self.deletions(queue).iter().any(|it| it.over() >= since && it.sent <= request.over());
-        let is_in_order = present.request.is_some_and(|it| before.iter().all(|older| self.knows(it, *older)));
-        (is_in_order && !is_forgotten && self.knows(request, *present)).then_some(*present)
+        let is_in_order =
+            present.request.is_some_and(|it| before.iter().all(|older| self.knows(it, older.request)));
+        (is_in_order && !is_forgotten && self.knows(request, present.request)).then_some(*present)
     }
 
-    /// Whether a request replaces a value. The later one wins, which only clocks can tell if neither knew of the other.
-    fn wins_over(&self, request: &Operation, version: Version<'_>) -> bool {
-        let error_ms = self.clock_error_ms(request) + version.request.map_or(0, |it| self.clock_error_ms(it));
-        self.knows(request, version)
-            || version.request.map_or(0, Operation::over).saturating_add(error_ms) < request.sent
+    /// Whether a request replaces the value of an `earlier` one, or without that, the plan's. The later one wins, which only clocks
+    /// can tell if neither knew of the other.
+    pub(crate) fn wins_over(&self, request: &Operation, earlier: Option<&Operation>) -> bool {
+        let error_ms = self.clock_error_ms(request) + earlier.map_or(0, |it| self.clock_error_ms(it));
+        self.knows(request, earlier)
+            || earlier.map_or(0, Operation::over).saturating_add(error_ms) < request.sent
     }
 
-    /// Whether the node that got a request certainly had a value by then.
-    fn knows(&self, request: &Operation, version: Version<'_>) -> bool {
+    /// Whether the node that got a request certainly had that value by then.
+    fn knows(&self, request: &Operation, earlier: Option<&Operation>) -> bool {
         let renews =
             |it: &Fault| (it.kind == Kind::Add || it.kind.harms_disk()) && it.nodes().contains(&request.node);
         let is_new = self.faults(0..=request.sent).any(renews);
@@ -161,7 +163,7 @@ impl Versions<'_> {
             earlier.over() < request.sent
                 && (earlier.node == request.node || self.ledger.heard_by(earlier) < request.sent)
         };
-        version.request.is_none_or(has_arrived) && (!is_new || self.ledger.is_prompt(request))
+        earlier.is_none_or(has_arrived) && (!is_new || self.ledger.is_prompt(request))
     }
 
     /// Whether a request has succeeded, and no disk was lost or of no use before all nodes could hear of it.

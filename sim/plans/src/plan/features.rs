@@ -7,13 +7,18 @@ use bruit_policy::{STORE, is_route};
 use super::{Plan, Protocol, is_fifo, topic_of};
 use crate::fault::{Fault, KINDS};
 
-const PRODUCERS: [(&str, Protocol); 3] =
-    [("nsq producer", Protocol::Nsq), ("http producer", Protocol::Http), ("sqs producer", Protocol::Sqs)];
-const CONSUMERS: [(&str, Protocol); 4] = [
+const PRODUCERS: [(&str, Protocol); 4] = [
+    ("nsq producer", Protocol::Nsq),
+    ("http producer", Protocol::Http),
+    ("sqs producer", Protocol::Sqs),
+    ("amqp producer", Protocol::Amqp),
+];
+const CONSUMERS: [(&str, Protocol); 5] = [
     ("nsq consumer", Protocol::Nsq),
     ("pull", Protocol::Http),
     ("push", Protocol::Push),
     ("sqs consumer", Protocol::Sqs),
+    ("amqp consumer", Protocol::Amqp),
 ];
 
 /// Whether a plan uses something in a topic.

@@ -1,5 +1,6 @@
 //! The plan: a mesh, its load, what fails when, and what the user expects.
 
+mod bindings;
 mod bodies;
 mod broadcast;
 mod buffers;
@@ -22,7 +23,13 @@ use bruit_fetch::escaped;
 use bruit_policy::{Policies, Policy, bounds::Bounds};
 use bruit_wire::show_duration;
 
-pub use self::{bodies::Oversized, keys::MessageKey, nodes::Binary, push::Down};
+pub use self::{
+    bindings::{Bindings, ExchangeKind},
+    bodies::Oversized,
+    keys::MessageKey,
+    nodes::Binary,
+    push::Down,
+};
 pub use crate::fault::SQS_CHANNEL;
 use crate::{
     fault::{Fault, Kind, Queue},
@@ -30,7 +37,7 @@ use crate::{
 };
 
 /// The keys that a plan has besides `topics` and `policies`, separated by spaces.
-pub const KEYS: &str = "length settle seed faults expect audit recovery nodes regions round_trips hosts settings producers consumers readers";
+pub const KEYS: &str = "length settle seed faults expect audit recovery nodes regions round_trips hosts settings producers consumers readers bindings";
 
 /// A node that is silent for this long is given up.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,6 +47,8 @@ pub(crate) const KNOWN_AFTER_MS: u64 = 5000;
 pub(crate) const HEAL_MS: u64 = 20_000;
 /// How long a publish waits at a node while its topic has no home.
 pub(crate) const HOME_WAIT: Duration = Duration::from_secs(10);
+/// How long an AMQP consumer may hold a message, unless the policy `lease` says otherwise.
+pub(crate) const AMQP_LEASE_MS: u64 = 30 * 60_000;
 /// The bytes that a key adds to a message at most, besides the name of its producer.
 pub const KEY_BYTES: usize = 80;
 
@@ -91,6 +100,7 @@ pub struct Plan {
     pub consumers: Vec<Consumer>,
     /// The topics that a client reads from a position.
     pub readers: Vec<String>,
+    pub bindings: Vec<Bindings>,
     /// The worst figures that still pass, and the lines that say so.
     pub(crate) expect: BTreeMap<Figure, (u64, usize)>,
     /// Its text without `length`, `seed` and `faults`.
@@ -128,6 +138,7 @@ pub enum Protocol {
     /// The node posts messages to the client.
     Push,
     Sqs,
+    Amqp,
 }
 
 #[derive(Debug, Clone)]
@@ -136,6 +147,7 @@ pub struct Producer {
     pub protocol: Protocol,
     pub topic: String,
     /// The topic that it names in its publishes. Routes lead from there to `topic`, if that is another one.
+    /// Over AMQP that other one is an exchange.
     pub via: String,
     pub per_second: f64,
     pub size: usize,

@@ -146,6 +146,9 @@ impl<'a> Reader<'a> {
             }
             self.plan.readers.push(topic.to_owned());
         }
+        for (exchange, bindings) in self.table(part("bindings"), "") {
+            self.bindings(exchange, bindings);
+        }
         self.faults(part("faults").map_or(&[], items));
         self.expectations(part("expect"));
         if self.plan.is_simulated() {

@@ -15,7 +15,7 @@ use crate::{
     buffered,
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
-    ledger::{Delivered, Outage},
+    ledger::{Delivered, Outage, is_made_up},
     operations::{Operation, Verb},
     plan::{SQS_CHANNEL, publish_timeout, topic_of},
 };
@@ -51,7 +51,8 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
     let promises_home = schedule.plan.promises_home(topic);
     let judged_from = if attempts.changes_keys() { after_last_change(schedule, topic) } else { 0 };
 
-    let mut in_order = Vec::from_iter(schedule.ledger.messages(queue));
+    // The window goes by time stamps, which AMQP does not show.
+    let mut in_order = Vec::from_iter(schedule.ledger.messages(queue).filter(|it| !is_made_up(&it.id)));
     in_order.sort_by_key(|message| message.published);
     let mut latest: BTreeMap<u64, &Delivered> = BTreeMap::new();
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();

@@ -22,11 +22,20 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
     let consumers = schedule.plan.consumers.iter().filter(|it| it.queue == queue);
     let counting = Vec::from_iter(consumers.filter(|it| it.protocol != Protocol::Push));
 
+    // AMQP does not show the attempt, so the ledger has only counted deliveries.
+    let is_shown = |step: &Step| {
+        let mut over_amqp = schedule.plan.consumers.iter().filter(|it| it.protocol == Protocol::Amqp);
+        !over_amqp.any(|it| is_one_of(it, &step.party.client))
+    };
+
     for message in schedule.ledger.messages(queue) {
         deferral(schedule, queue, message, found);
         let deliveries = message.steps.iter().filter(|step| step.attempt.is_some());
         for (first, again) in deliveries.clone().zip(deliveries.skip(1)) {
-            if counting.iter().any(|it| is_one_of(it, &first.party.client)) {
+            if counting.iter().any(|it| is_one_of(it, &first.party.client))
+                && is_shown(first)
+                && is_shown(again)
+            {
                 retry(schedule, queue, message, [first, again], found);
             }
         }

@@ -3,15 +3,19 @@
 use std::time::Duration;
 
 use bruit_settings::text;
-use bruit_wire::{is_valid_name, mistake::line_at, parse_size};
+use bruit_wire::{amqp, is_valid_name, mistake::line_at, parse_size};
 
 use super::{BODIES_MAX, Reader, SQS_DELAY_MAX, Table, Value, number, share, switch};
 use crate::{
     fault::{Target, time},
     plan::{
-        self, Consumer, Producer, Protocol, SQS_CHANNEL, bodies::BodyFile, is_fifo, keys::MessageKey, rate,
+        self, Bindings, Consumer, ExchangeKind, Producer, Protocol, SQS_CHANNEL, bodies::BodyFile, is_fifo,
+        keys::MessageKey, rate,
     },
 };
+
+/// With the ending of a queue, such a name still fits into that of a topic.
+const EXCHANGE_MAX: usize = 40;
 
 impl<'a> Reader<'a> {
     fn keys(&mut self, producer: &Table<'a>, protocol: Protocol) -> Vec<MessageKey> {
@@ -66,19 +70,7 @@ impl<'a> Reader<'a> {
         };
         let defer = self.field(&table, "defer", delay).unwrap_or_default();
         let beside = self.place(&table);
-        let has_queue = self.plan.channels.contains(&format!("{topic}/{SQS_CHANNEL}"));
-        let sqs_longest = if is_fifo(&topic) { Duration::ZERO } else { SQS_DELAY_MAX };
-        let protocol = |text: &str| match text {
-            "nsq" => Ok(Protocol::Nsq),
-            "http" => Ok(Protocol::Http),
-            "sqs" if !has_queue => Err(format!("{topic} needs the channel {SQS_CHANNEL} under [topics]")),
-            "sqs" if defer > sqs_longest || defer.subsec_nanos() > 0 => {
-                Err("SQS defers by whole seconds up to 15m, and not in a FIFO queue".to_owned())
-            }
-            "sqs" => Ok(Protocol::Sqs),
-            _ => Err("write \"nsq\", \"http\" or \"sqs\"".to_owned()),
-        };
-        let protocol = self.field(&table, "protocol", protocol).unwrap_or(Protocol::Nsq);
+        let protocol = self.protocol_of_producer(&table, &topic, defer);
         let repeats = self.field(&table, "repeats", share).unwrap_or_default();
         let others = self.plan.producers.clone();
         let entrance = |text: &str| match text {
@@ -96,6 +88,9 @@ impl<'a> Reader<'a> {
         let buffer = self.field(&table, "buffer", plan::buffers::size);
         if buffer.is_some() {
             self.name(value, &format!("{name}.buffer"), Target::Buffer(name.to_owned()));
+        }
+        if protocol == Protocol::Amqp && (has_sidecar || buffer.is_some()) {
+            self.complain(value, "sidecars do not speak AMQP: write another protocol".to_owned());
         }
         let keys = self.keys(&table, protocol);
         let batch = self.field(&table, "batch", number(1..=1000)).unwrap_or(1) as usize;
@@ -117,6 +112,48 @@ impl<'a> Reader<'a> {
             file,
             line: line_at(self.text, value.span().start),
         });
+    }
+
+    fn protocol_of_producer(&mut self, table: &Table<'a>, topic: &str, defer: Duration) -> Protocol {
+        let [has_sqs, has_amqp] = [SQS_CHANNEL, amqp::CHANNEL]
+            .map(|channel| self.plan.channels.contains(&format!("{topic}/{channel}")));
+        let sqs_longest = if is_fifo(topic) { Duration::ZERO } else { SQS_DELAY_MAX };
+        let protocol = |text: &str| match text {
+            "nsq" => Ok(Protocol::Nsq),
+            "http" => Ok(Protocol::Http),
+            "sqs" if !has_sqs => Err(format!("{topic} needs the channel {SQS_CHANNEL} under [topics]")),
+            "sqs" if defer > sqs_longest || defer.subsec_nanos() > 0 => {
+                Err("SQS defers by whole seconds up to 15m, and not in a FIFO queue".to_owned())
+            }
+            "sqs" => Ok(Protocol::Sqs),
+            "amqp" if !has_amqp => Err(format!("{topic} needs the channel {} under [topics]", amqp::CHANNEL)),
+            "amqp" if !defer.is_zero() => Err("AMQP cannot defer a message".to_owned()),
+            "amqp" => over_amqp(topic),
+            _ => Err("write \"nsq\", \"http\", \"sqs\" or \"amqp\"".to_owned()),
+        };
+        self.field(table, "protocol", protocol).unwrap_or(Protocol::Nsq)
+    }
+
+    pub(super) fn bindings(&mut self, exchange: &str, value: &'a Value<'a>) {
+        let table = self.table(Some(value), "type rate queues exclusive");
+        if !self.plan.is_audited {
+            self.complain(value, "only an audit judges bindings: add audit = true".to_owned());
+        }
+        let is_plain = is_valid_name(exchange.as_bytes()) && over_amqp(exchange).is_ok();
+        if !is_plain || exchange.len() > EXCHANGE_MAX {
+            let problem = format!(
+                "queues are named after the exchange, so give that a topic's name of up to {EXCHANGE_MAX} characters"
+            );
+            self.complain(value, problem);
+        }
+        let bindings = Bindings {
+            exchange: exchange.to_owned(),
+            kind: self.field(&table, "type", ExchangeKind::parse).unwrap_or(ExchangeKind::Fanout),
+            per_second: self.field(&table, "rate", |text| rate::parse(text, 100.0)).unwrap_or(4.0),
+            queues: self.field(&table, "queues", number(0..=100)).unwrap_or(6),
+            exclusive: self.field(&table, "exclusive", number(0..=100)).unwrap_or(3),
+        };
+        self.plan.bindings.push(bindings);
     }
 
     /// Whether the producer that was just read gets to a later message, only the run can tell.
@@ -154,7 +191,14 @@ impl<'a> Reader<'a> {
             "http" => Ok(Protocol::Http),
             "push" => Ok(Protocol::Push),
             "sqs" => Ok(Protocol::Sqs),
-            _ => Err("write \"nsq\", \"http\" to pull, \"push\" or \"sqs\"".to_owned()),
+            "amqp" => match queue.split_once('/') {
+                Some((topic, amqp::CHANNEL)) => over_amqp(topic),
+                _ => Err(format!(
+                    "an AMQP queue is the channel {0} of its topic: write \"TOPIC/{0}\"",
+                    amqp::CHANNEL
+                )),
+            },
+            _ => Err("write \"nsq\", \"http\" to pull, \"push\", \"sqs\" or \"amqp\"".to_owned()),
         };
         let protocol = self.field(&table, "protocol", protocol).unwrap_or(usual.protocol);
         let sidecar = |text: &str| match switch(text)? {
@@ -195,5 +239,43 @@ impl<'a> Reader<'a> {
             Some(Target::Nodes(nodes)) => Ok(nodes.clone()),
             _ => Err(format!("{name} is not a node or a zone")),
         })
+    }
+}
+
+/// A plan's AMQP clients name a queue as its topic is named.
+fn over_amqp(topic: &str) -> Result<Protocol, String> {
+    match amqp::Kind::Queue.topic(amqp::DEFAULT_VHOST, topic) {
+        same if same.as_str() == topic => Ok(Protocol::Amqp),
+        other => Err(format!("the AMQP queue {topic} has the topic {other}: choose another name")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::plan::{Mode, Plan};
+
+    #[test]
+    fn what_amqp_cannot_do_is_named() {
+        let parse = |more: &str| {
+            let text = format!(
+                "topics = {{ t.channels = ['amqp', 'c'], u = {{}}, 'amq.t'.channels = ['amqp'] }}\n{more}"
+            );
+            Plan::parse(&text, "plan".as_ref(), Mode::Test).map_err(|problems| problems.0.concat())
+        };
+        let good = "producers.p = { protocol = 'amqp', topic = 't', via = 'x' }\n\
+                    consumers.w = { protocol = 'amqp', channel = 't/amqp' }\naudit = true\nbindings.e.type = 'topic'";
+        assert_eq!(parse(good).unwrap().bindings.len(), 1);
+        for (more, words) in [
+            ("producers.p = { protocol = 'amqp', topic = 'u' }", "needs the channel amqp"),
+            ("producers.p = { protocol = 'amqp', topic = 'amq.t' }", "another name"),
+            ("producers.p = { protocol = 'amqp', topic = 't', defer = '1s' }", "cannot defer"),
+            ("producers.p = { protocol = 'amqp', topic = 't', sidecar = true }", "do not speak AMQP"),
+            ("consumers.w = { protocol = 'amqp', channel = 't/c' }", "TOPIC/amqp"),
+            ("bindings.e = {}", "audit = true"),
+            ("audit = true\nbindings.e.type = 'headers'", "fanout"),
+            ("audit = true\nbindings.'a b' = {}", "a topic's name"),
+        ] {
+            assert!(parse(more).unwrap_err().contains(words), "{more}");
+        }
     }
 }
