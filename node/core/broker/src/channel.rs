@@ -36,10 +36,12 @@ pub(crate) mod boundaries;
 pub(super) mod bounds;
 pub(crate) mod consumed;
 mod damaged;
+mod expiry;
 mod failover;
 pub(crate) mod figures;
 mod gate;
 mod leases;
+mod letters;
 pub(crate) mod picked;
 mod reading;
 mod relayed;
@@ -88,6 +90,8 @@ struct ChannelCore {
     dirty: bool,
     /// Whether messages that are out of attempts are being dead-lettered.
     failing: bool,
+    /// Whether it is listed as a channel in which dead letters wait.
+    has_letters: bool,
     /// Whether a task has been told that messages are too old or too many.
     over_bounds: bool,
     /// An expired message that blocks delivery until it is removed.
@@ -135,8 +139,9 @@ impl Channel {
         name: ChannelName,
         shared: Arc<Shared>,
         (tail, moves): (Arc<Mutex<Tail>>, Arc<AtomicU64>),
-        queue: Queue,
+        mut queue: Queue,
     ) -> Arc<Self> {
+        expiry::serve_amqp(&mut queue, &topic, &name, &shared);
         let latency = &shared.latency;
         let latencies = (!latency.percentiles.is_empty())
             .then(|| Latencies::new(shared.clock.now(), millis(latency.window)));
@@ -150,6 +155,7 @@ impl Channel {
             scheduled: u64::MAX,
             dirty: false,
             failing: false,
+            has_letters: false,
             over_bounds: false,
             too_old: None,
             old_filters: Vec::new(),
@@ -261,6 +267,7 @@ impl Channel {
             self.dispatch_pending(&mut state);
         }
         state.waiters.leave(client);
+        self.schedule(&mut state);
         state.waiters.all().is_empty()
     }
 
@@ -321,7 +328,7 @@ impl Channel {
                     state.waiters.wake_next();
                 }
             }
-            Stop::Empty => state.waiters.wait(client, WaitState::Waiting),
+            Stop::Empty | Stop::Overdue => state.waiters.wait(client, WaitState::Waiting),
             Stop::Turn => {
                 state.waiters.served(client, true);
                 client.signal.wake();
@@ -343,7 +350,7 @@ impl Channel {
             self.load(&mut state, run, reader);
         }
         self.schedule(&mut state);
-        if !state.queue.pending.is_empty() {
+        if !state.queue.pending.is_empty() || !state.queue.failed.is_empty() {
             self.dispatch_pending(&mut state);
         }
         messages
@@ -364,7 +371,7 @@ impl Channel {
         for record in deferred {
             state.queue.defer(record, self.shared.clock.monotonic(record.due));
         }
-        if state.queue.expect_unsorted() || !deferred.is_empty() {
+        if state.queue.expect_unsorted() || !deferred.is_empty() || state.queue.is_amqp() {
             self.schedule(&mut state);
         }
         let mut needed = state.queue.cursor.next;
@@ -406,7 +413,7 @@ impl Channel {
     }
 
     /// Drop all messages below `end`, including those in flight and deferred.
-    pub(super) fn empty_below(&self, end: u64) {
+    pub(super) fn empty_below(self: &Arc<Self>, end: u64) {
         let mut state = self.change();
         let tail = self.tail.lock();
         let before = state.queue.unfinished(&tail);
@@ -415,6 +422,7 @@ impl Channel {
         drop(tail);
         state.queue.done_count += count;
         self.count_gap(&mut state, count, "it was emptied");
+        self.schedule(&mut state);
         for client in state.waiters.all() {
             client.lost(lost.get(&client.id).copied().unwrap_or_default());
         }
@@ -495,6 +503,11 @@ impl Channel {
     }
 
     fn schedule(self: &Arc<Self>, state: &mut ChannelCore) {
+        if state.queue.is_amqp() {
+            self.look_at_heads(state);
+        } else if !self.follows {
+            self.list_letters(state);
+        }
         self.report_places(state);
         let sorting = state.queue.is_due_to_sort().then(|| self.shared.clock.now() + 1);
         let next =

@@ -26,6 +26,7 @@ mod full;
 mod gaps;
 mod intake;
 mod leases;
+mod letter_list;
 mod log;
 mod opening;
 mod parts;

@@ -454,6 +454,7 @@ impl Broker {
                 topic.follow_policies(policies);
             }
         }
+        self.shared.has_policies.store(true, Ordering::Relaxed);
         self.shared.have_policies.notify_one();
     }
 

@@ -29,6 +29,7 @@ use crate::{
     damage_reports::DamageReports,
     full::Full,
     gaps::Gaps,
+    letter_list::LetterList,
     log::{commits::Commits, key_room::KeyRoom, stamps::StampCache},
     quotas::Quotas,
     regrouping::Regrouping,
@@ -60,6 +61,7 @@ pub(crate) struct Shared {
     pub(super) changes: Changes,
     /// Channels with messages that have failed for the last time.
     pub(super) failing: Worklist,
+    pub(super) letters: LetterList,
     /// Channels with messages that are too old or too many.
     pub(super) over_bounds: Worklist,
     /// The channels with messages that none of their consumers takes.
@@ -75,6 +77,8 @@ pub(crate) struct Shared {
     pub(super) policies: Mutex<Arc<Policies>>,
     /// Told once the policies are known.
     pub(super) have_policies: Notify,
+    /// Whether that has happened.
+    pub(super) has_policies: AtomicBool,
     /// Whether they may destroy messages. No other lock is taken while this one is held.
     pub(super) standing: Mutex<PolicyTrust>,
     /// What that meant when it was last set.

@@ -365,12 +365,12 @@ impl Topic {
     }
 
     /// Drop all messages of a channel, including those in flight and deferred.
-    pub fn empty_channel(self: &Arc<Self>, channel: &Channel) -> Ticket {
+    pub fn empty_channel(self: &Arc<Self>, channel: &Arc<Channel>) -> Ticket {
         self.empty_channel_below(channel, u64::MAX)
     }
 
     /// Drop a channel's messages with numbers below `end`.
-    pub(super) fn empty_channel_below(self: &Arc<Self>, channel: &Channel, end: u64) -> Ticket {
+    pub(super) fn empty_channel_below(self: &Arc<Self>, channel: &Arc<Channel>, end: u64) -> Ticket {
         let mut core = self.core.lock();
         let end = self.tail.lock().mark().min(end);
         channel.empty_below(end);

@@ -32,6 +32,7 @@ mod cache;
 pub mod delivery;
 pub mod dropped;
 mod emptying;
+pub mod expiry;
 pub mod failed;
 mod fetched;
 pub mod filter;
@@ -76,6 +77,7 @@ pub use self::{answers::RequeueError, turns::Reader};
 use self::{
     cache::Cache,
     dropped::{DropPolicy, Dropped},
+    expiry::Expiry,
     failed::Failed,
     fetched::FETCHED,
     filter::Rules,
@@ -147,6 +149,8 @@ pub struct Queue {
     rules: Option<Box<Rules>>,
     /// `None` unless it has the policy `priority` or `fair`.
     sorter: Option<Box<Sorter>>,
+    /// `None` unless it is a [queue of AMQP](Self::serve_amqp).
+    expiry: Option<Box<Expiry>>,
 
     /// The messages whose last attempt was [`unanswered`].
     suspects: Suspects,
@@ -298,9 +302,9 @@ impl Queue {
         self.cache.clear();
     }
 
-    /// When to call [`Self::expire`] next, in node time.
+    /// When to call [`Self::expire`] and [`Self::look_at_heads`] next, in node time.
     pub fn next_deadline(&self) -> Option<u64> {
-        self.flight.next_deadline().into_iter().chain(self.next_due()).min()
+        self.flight.next_deadline().into_iter().chain(self.next_due()).chain(self.next_look()).min()
     }
 
     /// When the next deferred message or part of a replay is due, in node time.

@@ -6,7 +6,7 @@
 //! A track is only an index. The channel has the messages, and some may have left it since: they are found missing in their turn.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
 };
 
@@ -14,6 +14,8 @@ use std::{
 const TRACKS_MAX: usize = 4_096;
 /// The class of messages without a key, which those share that find no room for a track.
 const SHARED: i64 = 0;
+/// About the bytes of a retry that keeps its place.
+const IN_PLACE_BYTES: usize = 16;
 
 #[derive(Debug)]
 pub struct Tracks {
@@ -21,6 +23,8 @@ pub struct Tracks {
     /// The classes in the order of their turns. `None` if the highest one always comes first.
     turns: Option<VecDeque<i64>>,
     bytes: usize,
+    /// Whether a retry comes where its number says, as AMQP wants.
+    has_retries_in_place: bool,
 }
 
 /// Retries take turns with the other messages of their class. So they do not wait for its backlog, and one that fails for ever does
@@ -31,7 +35,9 @@ struct Track {
     lines: [Runs; 2],
     /// The one of them that is next, if it has messages.
     turn: usize,
-    /// How many messages both have.
+    /// The retries that keep their place. The second line is empty then.
+    in_place: BTreeSet<u64>,
+    /// How many messages it has.
     len: u64,
 }
 
@@ -51,16 +57,26 @@ struct Runs {
 impl Tracks {
     /// The highest class comes first.
     pub(crate) const fn by_rank() -> Self {
-        Self { by_class: BTreeMap::new(), turns: None, bytes: 0 }
+        Self { by_class: BTreeMap::new(), turns: None, bytes: 0, has_retries_in_place: false }
     }
 
     /// The classes take turns.
     pub(crate) const fn in_turns() -> Self {
-        Self { by_class: BTreeMap::new(), turns: Some(VecDeque::new()), bytes: 0 }
+        Self {
+            by_class: BTreeMap::new(),
+            turns: Some(VecDeque::new()),
+            bytes: 0,
+            has_retries_in_place: false,
+        }
+    }
+
+    pub(crate) fn with_retries_in_place(self) -> Self {
+        Self { has_retries_in_place: true, ..self }
     }
 
     pub fn clear(&mut self) {
-        *self = if self.turns.is_some() { Self::in_turns() } else { Self::by_rank() };
+        let empty = if self.turns.is_some() { Self::in_turns() } else { Self::by_rank() };
+        *self = Self { has_retries_in_place: self.has_retries_in_place, ..empty };
     }
 
     /// The bytes of the packed runs.
@@ -99,6 +115,12 @@ impl Tracks {
             self.turns.iter_mut().for_each(|turns| turns.push_back(class));
             Track::default()
         });
+        if is_retry && self.has_retries_in_place {
+            let is_new = track.in_place.insert(sequence);
+            track.len += u64::from(is_new);
+            self.bytes += IN_PLACE_BYTES * usize::from(is_new);
+            return;
+        }
         track.len += 1;
         let line = &mut track.lines[usize::from(is_retry)];
         let before = line.packed.len();
@@ -122,19 +144,26 @@ impl Tracks {
             None => self.highest().filter(|_| passed == 0)?,
         };
         let track = self.by_class.get(&class)?;
-        Some((class, track.lines[track.next_line()].front.clone()))
+        let in_line = || track.lines[track.next_line()].front.clone();
+        Some((class, track.next_in_place().map_or_else(in_line, |sequence| sequence..sequence + 1)))
     }
 
     /// Remove the [next](Self::next) messages of a class up to `end`. If they `were_delivered`, its turn is over.
     pub fn pass(&mut self, class: i64, end: u64, were_delivered: bool) {
         let Some(track) = self.by_class.get_mut(&class) else { return };
-        let at = track.next_line();
-        let before = track.lines[at].packed.len();
-        track.len -= track.lines[at].pass(end);
-        self.bytes -= before - track.lines[at].packed.len();
-        track.turn = if were_delivered { 1 - at } else { at };
+        if track.next_in_place().is_some() {
+            track.in_place.pop_first();
+            track.len -= 1;
+            self.bytes -= IN_PLACE_BYTES;
+        } else {
+            let at = track.next_line();
+            let before = track.lines[at].packed.len();
+            track.len -= track.lines[at].pass(end);
+            self.bytes -= before - track.lines[at].packed.len();
+            track.turn = if were_delivered { 1 - at } else { at };
+        }
 
-        let is_empty = track.lines.iter().all(|line| line.front.is_empty());
+        let is_empty = track.lines.iter().all(|line| line.front.is_empty()) && track.in_place.is_empty();
         if let Some(turns) = self.turns.as_mut().filter(|_| were_delivered || is_empty) {
             turns.iter().position(|other| *other == class).and_then(|place| turns.remove(place));
             turns.extend((!is_empty).then_some(class));
@@ -146,6 +175,12 @@ impl Tracks {
 }
 
 impl Track {
+    /// The retry that is next, unless an earlier message is.
+    fn next_in_place(&self) -> Option<u64> {
+        let first = &self.lines[0].front;
+        self.in_place.first().copied().filter(|retry| first.is_empty() || *retry <= first.start)
+    }
+
     fn next_line(&self) -> usize {
         if self.lines[self.turn].front.is_empty() { 1 - self.turn } else { self.turn }
     }

@@ -63,6 +63,7 @@ impl Channel {
         state.queue.max_attempts = max;
         state.queue.backoff = policies.backoff(topic, self.name.as_str());
         state.queue.bounds = self.bounds(policies);
+        self.follow_expiry(&mut state.queue, policies);
         state.queue.follow_sort(policies.sort(topic, self.name.as_str()));
         self.show_priority(&state);
         let replaced = state.queue.other_filter(policies.only(topic, self.name.as_str()).as_deref());
@@ -80,6 +81,10 @@ impl Channel {
         self.free_places(&mut state);
         self.schedule(&mut state);
         self.watch_depth(&mut state);
+        if state.has_letters {
+            // They may have a destination now.
+            self.shared.letters.announce();
+        }
         // A gate may have opened, or the old filter has set messages aside.
         if state.queue.take_wakeup() || replaces_filter {
             state.waiters.wake_all();
@@ -244,6 +249,9 @@ impl Channel {
         self.count_gap(&mut state, dropped, "the policy max-depth has dropped them");
         self.dispatch_pending(&mut state);
         self.watch_depth(&mut state);
+        if expired + dropped > 0 {
+            self.schedule(&mut state);
+        }
         if over_bounds || expired + dropped > 0 {
             state.waiters.wake_all();
         }

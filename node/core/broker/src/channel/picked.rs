@@ -81,6 +81,7 @@ impl Channel {
             client.lost(lost.get(&client.id).copied().unwrap_or_default());
         }
         self.dispatch_pending(state);
+        self.schedule(state);
         finished
     }
 
@@ -98,6 +99,7 @@ impl Channel {
         drop(tail);
         self.count_gap(&mut state, if dry { 0 } else { count }, "they were skipped");
         self.dispatch_pending(&mut state);
+        self.schedule(&mut state);
         count
     }
 
@@ -337,6 +339,7 @@ impl Channel {
         state.queue.dead_count += count;
         state.failing = false;
         self.dispatch_pending(&mut state);
+        self.schedule(&mut state);
         state.waiters.wake_next();
     }
 

@@ -49,7 +49,7 @@ impl Channel {
         let mut state = self.change();
         state.queue.loaded(reader, records);
         state.loading = false;
-        if state.queue.expect_unsorted() {
+        if state.queue.expect_unsorted() || state.queue.is_amqp() {
             self.schedule(&mut state);
         }
         state.waiters.wake_all();

@@ -108,6 +108,8 @@ async fn dead_letter(
     }
     let is_first = dead_channel.unfinished() == 0;
     dead_channel.add_dead_letters(channel, failed);
+    // Also if earlier ones wait: their destination may have refused only those.
+    broker.shared().letters.announce();
     let all: RangeSet = failed.values().flat_map(RangeSet::iter).collect();
     let count = broker.dead_letters().finish_moved(channel, &dead_channel, &all).await?;
     let why: Vec<&str> = failed.keys().map(|cause| cause.name()).collect();
@@ -122,6 +124,23 @@ async fn dead_letter(
 }
 
 impl DeadLettering<'_> {
+    /// The channels in which dead letters wait at this node, each with their number. It takes no look at the others.
+    pub fn waiting(&self) -> Vec<(Arc<Channel>, u64)> {
+        let listed = self.broker.shared().letters.channels::<Channel>().into_iter();
+        let counted = listed.map(|channel| (channel.waiting_letters(), channel));
+        counted.filter(|(count, _)| *count > 0).map(|(count, channel)| (channel, count)).collect()
+    }
+
+    /// A number that rises when more dead letters wait, or policies change while some do.
+    pub fn news(&self) -> u64 {
+        self.broker.shared().letters.news()
+    }
+
+    /// Wait until [that](Self::news) is no longer `seen`.
+    pub async fn news_after(&self, seen: u64) {
+        self.broker.shared().letters.news_after(seen).await;
+    }
+
     /// Make a dead letter of a message that waits in a channel, as if a consumer had rejected it.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 //! A broker with its journal in a temporary directory, and consumers without sockets.
 
+mod amqp;
 mod bad_blocks;
 mod bounds;
 mod checkpoints;

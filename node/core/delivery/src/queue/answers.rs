@@ -224,6 +224,9 @@ impl Queue {
 
     /// Have messages delivered again, or for the first time if their delay is over, when it is their turn.
     pub(super) fn line_up_behind(&mut self, first: u64, count: u64, attempts: u16, tail: &Tail) {
+        if self.is_amqp() {
+            return self.requeued.put(FRONT, first, count, attempts);
+        }
         let waiting = self.in_line(tail) + self.redeliveries.waiting() + self.requeued.messages();
         self.requeued.put(self.turns.behind(attempts, waiting), first, count, attempts);
     }

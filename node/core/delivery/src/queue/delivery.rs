@@ -65,6 +65,8 @@ pub enum Stop {
     Cold(Run, Reader),
     /// The next message, with this number, is too old. It leaves the channel before others are delivered.
     TooOld(u64),
+    /// The next message has [expired](super::expiry), and the node cannot tell yet what becomes of it.
+    Overdue,
     /// Many messages were looked at and few wanted. Others have their turn before the consumer goes on.
     Turn,
 }
@@ -135,7 +137,8 @@ impl Queue {
         self.requeued.is_empty() && self.redeliveries.front().is_none()
     }
 
-    /// Deliver from the source whose turn it is. One that waits for the disk is passed over, so that none stops the others.
+    /// Deliver from the source whose turn it is. One that waits for the disk is passed over, so that none stops the others,
+    /// except where AMQP promises their order.
     fn step_in_turn(
         &mut self,
         now: u64,
@@ -156,6 +159,7 @@ impl Queue {
                     return Ok(count);
                 }
                 Err(Stop::Empty) => {}
+                Err(other) if self.is_amqp() => return Err(other),
                 Err(cold @ Stop::Cold(..)) if stop == Stop::Empty => stop = cold,
                 Err(Stop::Cold(..)) => {}
                 Err(other) => return Err(other),
@@ -182,7 +186,10 @@ impl Queue {
             has_redeliveries.then(|| (self.turns.place(Reader::Redeliveries), Reader::Redeliveries)),
             has_new.then(|| (self.turns.place(Reader::Cursor), Reader::Cursor)),
         ];
-        line.sort_unstable();
+        // In AMQP's queues, nothing passes what has waited longer.
+        if !self.is_amqp() {
+            line.sort_unstable();
+        }
         line.into_iter().flatten()
     }
 
@@ -195,14 +202,7 @@ impl Queue {
         want: &mut Want<'_>,
         out: &mut Output,
     ) -> Result<u64, Stop> {
-        let next = match reader {
-            Reader::Redeliveries => {
-                let look_up = |next| self.cache.improve(next, tail.at_redelivery(next));
-                self.redeliveries.with_front(|source| source.record(tail, look_up)).unwrap_or(Next::End)
-            }
-            Reader::Cursor | Reader::Again => self.cursor.record(tail, |next| tail.at_cursor(next)),
-        };
-        let mut current = match next {
+        let mut current = match self.next_record(reader, tail) {
             Next::Record(current) => current,
             Next::Gap => return Ok(0),
             Next::Cold(run) => return Err(Stop::Cold(run, reader)),
@@ -216,10 +216,16 @@ impl Queue {
             self.go_on(reader, current);
             return Err(Stop::TooOld(sequence));
         }
-        if want.sample.is_some() || self.rules.is_some() {
-            return self.choose(reader, current, now, want, out);
+        if self.is_overdue(current.next, &current.frames, tail) {
+            return self.pass_overdue(reader, current, tail);
         }
-        let (count, len) = want.fitting(current.end - current.next, &current.frames);
+        if want.sample.is_some() || self.rules.is_some() {
+            return self.choose(reader, current, now, tail, want, out);
+        }
+        let (mut count, mut len) = want.fitting(current.end - current.next, &current.frames);
+        if count > 1 && self.is_amqp() {
+            (count, len) = self.living(current.next, &current.frames[..len], tail);
+        }
         if count == 0 {
             // The frames are malformed, although the checksum matches. Skip them.
             current.next = current.end;
@@ -235,6 +241,17 @@ impl Queue {
         current.next += count;
         self.go_on(reader, current);
         Ok(count)
+    }
+
+    /// Take the next record of the cursor, or of the redelivered range. [`go_on`](Self::go_on) puts the rest back.
+    pub(super) fn next_record(&mut self, reader: Reader, tail: &Tail) -> Next {
+        match reader {
+            Reader::Redeliveries => {
+                let look_up = |next| self.cache.improve(next, tail.at_redelivery(next));
+                self.redeliveries.with_front(|source| source.record(tail, look_up)).unwrap_or(Next::End)
+            }
+            Reader::Cursor | Reader::Again => self.cursor.record(tail, |next| tail.at_cursor(next)),
+        }
     }
 
     /// Move a source behind what was delivered of a record, and keep the rest.
@@ -278,6 +295,12 @@ impl Queue {
             if self.is_too_old(record.next, &record.frames, tail) {
                 if count == 0 {
                     return Err(Stop::TooOld(record.next));
+                }
+                break;
+            }
+            if self.is_overdue(record.next, &record.frames, tail) {
+                if count == 0 {
+                    return self.pass_overdue(Reader::Again, record, tail);
                 }
                 break;
             }

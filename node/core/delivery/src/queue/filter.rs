@@ -314,6 +314,7 @@ impl Queue {
         reader: Reader,
         mut rest: Current,
         now: u64,
+        tail: &Tail,
         want: &mut Want<'_>,
         out: &mut Output,
     ) -> Result<u64, Stop> {
@@ -327,6 +328,9 @@ impl Queue {
             let has_room = want.messages > 0 && want.bytes > 0 && rest.next + count < rest.end;
             let next = rest.frames.get(len..).filter(|_| has_room);
             let next = next.and_then(|next| nsq::message_frames(next).next());
+            // The next step sees to it.
+            let is_overdue = next.is_some_and(|frame| self.is_overdue(rest.next + count, frame, tail));
+            let next = next.filter(|_| !is_overdue);
             let fate = next.map(|frame| self.decide(rest.next + count, frame, want));
             if let (Some(frame), Some(Fate::Deliver)) = (next, fate) {
                 count += 1;
@@ -345,7 +349,7 @@ impl Queue {
                 (count, len) = (0, 0);
             }
             let Some(fate) = fate else {
-                if has_room {
+                if has_room && !is_overdue {
                     // The frames are malformed, although the checksum matches. Skip them.
                     rest.next = rest.end;
                 }

@@ -28,8 +28,11 @@ pub(super) struct Offers {
 }
 
 impl Queue {
-    /// Note that a client has given a message back.
+    /// Note that a client has given a message back. AMQP promises it to whichever consumer is next.
     pub fn note_failure(&mut self, sequence: u64, client: u64) {
+        if self.is_amqp() {
+            return;
+        }
         let failures = &mut self.offers.get_or_insert_default().failures;
         if failures.len() >= FAILURES_MAX {
             failures.pop_first();

@@ -105,10 +105,15 @@ impl Requeued {
 
     /// Give messages another place. They are [part of one range](Self::first_within).
     pub(super) fn move_range(&mut self, from: Place, numbers: Range<u64>, to: Place) {
+        if let Some(attempts) = self.remove(from, numbers.clone()) {
+            self.put(to, numbers.start, numbers.end - numbers.start, attempts);
+        }
+    }
+
+    /// Take out messages that are part of one range, and return their deliveries so far.
+    pub(super) fn remove(&mut self, from: Place, numbers: Range<u64>) -> Option<u16> {
         let ranges = &mut self.maps[map_of(from)];
-        let Some((&key, range)) = ranges.range_mut(..=Key::new(from, numbers.start)).next_back() else {
-            return;
-        };
+        let (&key, range) = ranges.range_mut(..=Key::new(from, numbers.start)).next_back()?;
         let (end, attempts) = (key.first() + range.0, range.1);
         debug_assert!(
             key.place(map_of(from)) == from && !numbers.is_empty() && numbers.end <= end,
@@ -122,7 +127,7 @@ impl Requeued {
             ranges.insert(Key::new(from, numbers.end), (end - numbers.end, attempts));
         }
         self.messages -= numbers.end - numbers.start;
-        self.put(to, numbers.start, numbers.end - numbers.start, attempts);
+        Some(attempts)
     }
 
     /// Have all messages that are in line sorted.

@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use bruit_journal::Run;
+use bruit_journal::{Run, checkpoint::HeldRange};
 use bruit_policy::Sort;
 use bruit_wire::nsq::{self, MessageView};
 use bytes::Bytes;
@@ -90,6 +90,7 @@ impl Queue {
         self.requeued.enter_line(FRONT);
         self.sorter = sort.map(|sort| {
             let tracks = if matches!(*sort, Sort::Fair(_)) { Tracks::in_turns() } else { Tracks::by_rank() };
+            let tracks = if self.is_amqp() { tracks.with_retries_in_place() } else { tracks };
             Box::new(Sorter {
                 sort,
                 tracks,
@@ -120,6 +121,12 @@ impl Queue {
     /// How many messages have that priority. `None` if there is none.
     pub fn urgent(&self) -> Option<u64> {
         self.sorter.as_ref()?.tracks.len_of_highest()
+    }
+
+    /// The first messages of the track whose turn it is, unless they have left the channel.
+    pub(super) fn next_sorted(&self) -> Option<HeldRange> {
+        let (_, next) = self.sorter.as_ref()?.tracks.next(0)?;
+        self.requeued.first_within(Sorted, next)
     }
 
     /// How many keys take turns under `fair`.

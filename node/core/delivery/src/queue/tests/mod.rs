@@ -1,6 +1,7 @@
 //! What a channel delivers, in which order, and what it reads from the journal for that. This file has the bench that the
 //! examples share.
 
+mod amqp;
 mod batches;
 mod delays;
 mod fairness;
@@ -87,7 +88,10 @@ impl Bench {
                 _ => nsq::put_message_with_headers(&mut frames, 1, 1, id, content),
             }
         }
+        self.store(span, frames, due)
+    }
 
+    fn store(&mut self, span: Span, frames: BytesMut, due: u64) -> Run {
         let (len, frames) = (frames.len() as u32, frames.freeze());
         let run = Run { span, segment: 1, offset: self.written, len, own: len, due };
         self.written += len;
