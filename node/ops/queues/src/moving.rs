@@ -7,16 +7,24 @@ mod causes;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bruit_delivery::{dead_letters::dead_letter_channel, queue::leases::Outcome};
+use bruit_delivery::{dead_letters::source_channel, queue::leases::Outcome};
 use bruit_env::{BoxFut, LogThrottle};
-use bruit_policy::Policies;
+use bruit_policy::{DEAD_TO, Policies};
 use bruit_pull::{Answer, Leased, Pull, PullError, Queue, Via};
-use tokio::time::{sleep, timeout};
+use bruit_wire::{ChannelName, amqp};
+use tokio::{
+    select,
+    time::{sleep, timeout},
+};
 
 use crate::queues::Queues;
 
-/// How often a node looks for dead letters.
+/// How often a node looks again at dead letters that a policy asks to move, and that could not.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a round in vain, for each channel in which letters wait. Thousands of those must not be looked at for each new letter.
+const LOOK_PAUSE: Duration = Duration::from_micros(100);
+/// The same after a failure. Letters that find no room to be put off are back at once.
+const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 /// Most messages and bytes in a batch.
 pub const MOVED_MAX: u64 = 100;
 const BATCH_BYTES: usize = 1 << 20;
@@ -27,7 +35,7 @@ const STOP_WAIT: Duration = Duration::from_secs(3);
 /// How long dead letters wait after their target has refused them, in ms.
 const RETRY: u64 = 5000;
 
-/// How long after a death the application's error has surely been recorded.
+/// How long after a death the application's error has surely been recorded. Only `dead-to` passes it on.
 const ERROR_DELAY: Duration = Duration::from_millis(50);
 
 /// Where dead letters go, and what they look like there.
@@ -50,30 +58,58 @@ pub trait Destination: Send + Sync {
     ) -> BoxFut<'a, Result<(), String>>;
 }
 
+/// The dead letters that wait at this node, as one destination sees them.
+#[derive(Default)]
+struct Waiting {
+    /// The channels whose letters can move, each with the channel that has them, and their number.
+    movable: BTreeMap<(Queue, Queue), u64>,
+    /// Whether some have the destination's policy, even if they cannot move now.
+    is_asked_for: bool,
+    /// In how many channels any wait.
+    channels: u32,
+}
+
 impl Queues {
     /// Move dead letters for as long as this is polled.
     #[bruit_env::compiled_once]
     pub async fn move_dead_letters(self: Arc<Self>, destination: Arc<dyn Destination>) {
+        let (mesh, letters) = (&self.node.mesh, self.node.broker.dead_letters());
         let failures = LogThrottle::default();
         loop {
-            self.next_round(destination.key()).await;
+            // Read the counts first, so that no later change is missed.
+            let (news, shown) = (letters.news(), mesh.views_shown());
+            let Waiting { movable, is_asked_for, channels } = self.with_dead_letters(&*destination);
+            // Only those that have been counted are taken. The front of a backlog is old enough.
+            if destination.key() == DEAD_TO && movable.values().any(|count| *count <= MOVED_MAX) {
+                sleep(ERROR_DELAY).await;
+            }
+
             // One batch of each at a time, so that a large one does not hold up the others.
-            let mut has_moved = true;
-            while std::mem::take(&mut has_moved) {
-                let waiting = self.with_dead_letters(&*destination);
-                // Only those that have been counted are taken. The front of a backlog is old enough.
-                if waiting.values().any(|count| *count <= MOVED_MAX) {
-                    sleep(ERROR_DELAY).await;
-                }
-                for ((source, dead), count) in waiting {
-                    match self.move_batch(&*destination, &source, &dead, count.min(MOVED_MAX)).await {
-                        Ok(moved) => has_moved |= moved > 0,
-                        Err(why) if failures.due().is_some() => {
-                            tracing::warn!("the dead letters of {source} stay in {dead}: {why}")
+            let (mut has_moved, mut pause) = (false, LOOK_PAUSE * channels);
+            for ((source, dead), count) in movable {
+                match self.move_batch(&*destination, &source, &dead, count.min(MOVED_MAX)).await {
+                    Ok(moved) => has_moved |= moved > 0,
+                    Err(why) => {
+                        pause = pause.max(FAILURE_PAUSE);
+                        if failures.due().is_some() {
+                            tracing::warn!("the dead letters of {source} stay in {dead}: {why}");
                         }
-                        Err(_) => {}
                     }
                 }
+            }
+            if has_moved {
+                continue;
+            }
+
+            if pause >= Duration::from_millis(1) {
+                sleep(pause).await;
+            }
+            select! {
+                biased;
+                () = letters.news_after(news) => {}
+                // The mesh has yet to hear of a new channel of dead letters, or of their target.
+                () = mesh.view_after(shown), if is_asked_for => {}
+                () = sleep(INTERVAL), if is_asked_for => {}
             }
         }
     }
@@ -86,33 +122,24 @@ impl Queues {
         }
     }
 
-    /// Pause, and then wait until any policy has this key.
-    async fn next_round(&self, key: &str) {
-        let (mesh, own) = (&self.node.mesh, &self.node.config.policies);
-        loop {
-            sleep(INTERVAL).await;
-            // Read the count before the view, so that no newer view is missed.
-            let shown = mesh.views_shown();
-            if own.iter().any(|it| it.key == key) || mesh.view().policies().any(|it| it.key == key) {
-                return;
-            }
-            mesh.view_after(shown).await;
-        }
-    }
-
-    /// The channels whose dead letters wait at this node and can move, each with the channel that has them, and their number.
-    fn with_dead_letters(&self, destination: &dyn Destination) -> BTreeMap<(Queue, Queue), u64> {
-        let (broker, mut found) = (&self.node.broker, BTreeMap::new());
+    fn with_dead_letters(&self, destination: &dyn Destination) -> Waiting {
+        let (broker, mut found) = (&self.node.broker, Waiting::default());
         let policies = broker.policies();
-        for topic in broker.topics().chain(broker.failovers().topics()) {
-            let channels = topic.channels();
-            for channel in channels.iter().filter(|_| channels.len() > 1).map(|channel| channel.name()) {
-                let queue = |channel| Queue { topic: topic.name().clone(), channel };
-                let Some(dead) = dead_letter_channel(topic.name(), channel) else { continue };
-                let count = topic.channel(dead.as_str()).map_or(0, |it| it.stats().depth);
-                if count > 0 && destination.takes(&policies, &queue(channel.clone())) {
-                    *found.entry((queue(channel.clone()), queue(dead))).or_default() += count;
-                }
+        for (dead, count) in broker.dead_letters().waiting() {
+            found.channels += 1;
+            let topic = dead.topic_key().name();
+            let channels = broker.topic_here(dead.topic_key().as_str()).map(|it| it.channels());
+            let names = || channels.iter().flat_map(|all| all.iter()).map(|channel| channel.name());
+            let Some(source) = source_channel(dead.name(), names()) else { continue };
+            if policies.text(topic.as_str(), source, destination.key()).is_none() {
+                continue;
+            }
+
+            found.is_asked_for = true;
+            let queue = |channel: &ChannelName| Queue { topic: topic.clone(), channel: channel.clone() };
+            let source = names().find(|name| name.as_str() == source).map(queue);
+            if let Some(source) = source.filter(|source| destination.takes(&policies, source)) {
+                *found.movable.entry((source, queue(dead.name()))).or_default() += count;
             }
         }
         found
@@ -150,8 +177,13 @@ impl Queues {
         count: u64,
         wait: Duration,
     ) -> Result<Vec<Leased>, PullError> {
-        // A pull would create it again.
-        if !self.node.mesh.view().knows_channel(from.topic.as_str(), from.channel.as_str()) {
+        // A pull would create it again. The view cannot tell whether an exclusive queue is still there.
+        let (topic, channel) = (from.topic.as_str(), from.channel.as_str());
+        let exists = match amqp::is_exclusive(topic) {
+            true => self.node.broker.topic(topic).is_some_and(|it| it.channel(channel).is_some()),
+            false => self.node.mesh.view().knows_channel(topic, channel),
+        };
+        if !exists {
             return Ok(Vec::new());
         }
         let pull = Pull { messages: count, bytes: BATCH_BYTES, wait, lease: LEASE, whole_keys: true };
