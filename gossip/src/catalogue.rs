@@ -3,7 +3,8 @@
 //! - *Facts* ([`fact`](crate::fact)): what each node holds and says about itself. Each fact has one writer, so
 //!   there are no conflicts; of two generations of a node the later one counts. Most channels are left out: see [`listing`].
 //! - *Names* ([`names`](crate::names)): that a topic or channel was made or deleted. Any node writes them, and the
-//!   last writer wins. Deleting a topic deletes its channels. Deleted names are remembered for 90 days.
+//!   last writer wins. Deleting a topic deletes its channels. Deleted names are remembered for 90 days,
+//!   and those of [`temporary`] queues for 15 minutes.
 //! - *Notes* ([`notes`]): whatever newer versions have to tell each other. Any node writes them, and the last
 //!   writer wins.
 //!
@@ -28,7 +29,7 @@ use bruit_wire::{ChannelName, MeshMs, TopicName};
 use bytes::Bytes;
 
 use crate::{
-    About, Command, LocalChange, LocalWhat, Member, MeshTime, Name, NodeId, Now, View,
+    About, Churn, Command, LocalChange, LocalWhat, Member, MeshTime, Name, NodeId, Now, View,
     fact::{Fact, Items},
     names::{Handle, Mark, Names},
     stamp::{Clock, Stamp},
@@ -63,6 +64,7 @@ mod restamp;
 mod save;
 mod skipped;
 mod storage;
+mod temporary;
 #[cfg(test)]
 mod tests;
 mod unlisted;
@@ -164,6 +166,7 @@ pub struct Catalogue {
     failovers: BTreeMap<(NodeId, u8), failovers::FailoverNote>,
     /// What each node has last said about its disk and itself.
     storages: BTreeMap<NodeId, Statement>,
+    rememberers: temporary::Rememberers,
     lags: BTreeMap<NodeId, Lag>,
     log_ends: log_ends::LogEnds,
     /// How often there was no room for another.
@@ -319,14 +322,17 @@ impl Catalogue {
     /// Run timeouts. Most other calls do this as well.
     pub fn tick(&mut self, now: Now) {
         self.started.get_or_insert(now);
+        self.forget_temporary(now);
         if self.ticked.is_some_and(|ticked| now.elapsed < ticked + TICK) {
             return;
         }
         self.ticked = Some(now.elapsed);
-        if self.names.forget_until(self.ago(now, TOMBSTONE_MS)) {
-            self.names_changed();
+        for churn in Churn::ALL {
+            if self.names.forget_until(churn, self.ago(now, TOMBSTONE_MS)) {
+                self.names_changed();
+            }
+            self.notes.forget_expiring(churn, self.ago(now, WEEK_MS));
         }
-        self.notes.forget_until(self.ago(now, WEEK_MS));
         let spared = self.doomed.iter().filter(|(_, until)| **until <= now.elapsed);
         for name in Vec::from_iter(spared.map(|(name, _)| name.clone())) {
             self.doomed.remove(&name);

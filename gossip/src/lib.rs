@@ -17,6 +17,7 @@
 
 mod broadcast;
 mod catalogue;
+mod churn;
 mod clones;
 mod codec;
 mod config;
@@ -51,6 +52,7 @@ pub use catalogue::{
     POLICIES_MAX, POLICY_MAX, Policy, PolicyEdit, PolicyHistory, PushPattern, Removal, Seniority, Step,
     Storage, Term, Unlisted, Unsaved, Verb, rank,
 };
+pub use churn::Churn;
 pub use clones::{Claim, CloneDatagram, Precedence};
 pub use config::view_interval;
 pub use digest::{Digest, Payload};

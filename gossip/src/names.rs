@@ -5,11 +5,15 @@
 //! its slot, 8 for its place in the order and its count of users, and the text (once per channel, once per topic):
 //! about 130 bytes with room to grow.
 
-use std::{cmp::Ordering, collections::BTreeSet, sync::Arc};
+use std::{
+    cmp::Ordering,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bruit_wire::{ChannelName, TopicName};
 
-use crate::{Name, stamp::Stamp};
+use crate::{Churn, Name, stamp::Stamp};
 
 /// Number of buckets. The highest byte of a handle is its bucket.
 pub(crate) const BUCKETS: usize = 256;
@@ -17,7 +21,8 @@ pub(crate) const BUCKETS: usize = 256;
 /// Most names of any kind. Beyond that, new ones are left out and counted.
 const NAMES_MAX: usize = 1_000_000;
 
-/// Most marks that are kept only for a while. Beyond that the oldest go first.
+/// Most marks of each [`Churn`] that are kept only for a while. Beyond that the oldest go first. With one limit for all, a deletion
+/// that has to give way would be dropped before it is carried out.
 const PERISHABLE_MAX: usize = 100_000;
 
 const SLOT_BITS: u32 = 24;
@@ -219,7 +224,8 @@ pub(crate) struct Names {
     table: Table,
     upkeep: Vec<Upkeep>,
     /// Marks that are kept only for a while: those of deleted names, and of ephemeral ones.
-    perishable: BTreeSet<(Stamp, Handle)>,
+    perishable: BTreeMap<Churn, BTreeSet<(Stamp, Handle)>>,
+    perishable_limit: usize,
     count: usize,
     marked: usize,
     limit: usize,
@@ -229,14 +235,22 @@ impl Default for Names {
     fn default() -> Self {
         let upkeep = (0..BUCKETS).map(|_| Upkeep::default()).collect();
         let table = Table::default();
-        Self { table, upkeep, perishable: BTreeSet::new(), count: 0, marked: 0, limit: NAMES_MAX }
+        Self {
+            table,
+            upkeep,
+            perishable: BTreeMap::new(),
+            perishable_limit: PERISHABLE_MAX,
+            count: 0,
+            marked: 0,
+            limit: NAMES_MAX,
+        }
     }
 }
 
 impl Names {
     /// Return how many names have a mark, and how many of those marks are kept only for a while.
     pub(crate) fn counts(&self) -> (usize, usize) {
-        (self.marked, self.perishable.len())
+        (self.marked, self.perishable.values().map(BTreeSet::len).sum())
     }
 
     /// Return a hash over the marks of a bucket: equal for equal marks, in whatever order they came. 0 if there
@@ -286,23 +300,24 @@ impl Names {
         if name.channel.is_none() && new.gone > old.gone {
             self.cover_channels(&name.topic, new.gone);
         }
-        while self.perishable.len() > PERISHABLE_MAX {
-            self.forget_oldest();
+        let churn = Churn::of(&name);
+        while self.perishable.get(&churn).is_some_and(|all| all.len() > self.perishable_limit) {
+            self.forget_oldest(churn);
         }
         true
     }
 
     /// Whether a mark would be dropped at once, being older than all that there is room for.
-    pub(crate) fn is_too_old(&self, stamp: Stamp) -> bool {
-        self.perishable.len() >= PERISHABLE_MAX
-            && self.perishable.first().is_some_and(|&(oldest, _)| stamp < oldest)
+    pub(crate) fn is_too_old(&self, churn: Churn, stamp: Stamp) -> bool {
+        let full = self.perishable.get(&churn).filter(|all| all.len() >= self.perishable_limit);
+        full.and_then(BTreeSet::first).is_some_and(|&(oldest, _)| stamp < oldest)
     }
 
     /// Forget marks that are kept only for a while, up to this stamp. Return whether there were any.
-    pub(crate) fn forget_until(&mut self, limit: Stamp) -> bool {
+    pub(crate) fn forget_until(&mut self, churn: Churn, limit: Stamp) -> bool {
         let mut any = false;
-        while self.perishable.first().is_some_and(|&(stamp, _)| stamp <= limit) {
-            self.forget_oldest();
+        while self.oldest(churn).is_some_and(|(stamp, _)| stamp <= limit) {
+            self.forget_oldest(churn);
             any = true;
         }
         any
@@ -313,10 +328,10 @@ impl Names {
         let old = self.table.mark(handle);
         let perishes = |mark: Mark| mark.is_dead() || (mark != Mark::NONE && name.is_ephemeral());
         if perishes(old) {
-            self.perishable.remove(&(old.latest(), handle));
+            self.perishable.entry(Churn::of(name)).or_default().remove(&(old.latest(), handle));
         }
         if perishes(new) {
-            self.perishable.insert((new.latest(), handle));
+            self.perishable.entry(Churn::of(name)).or_default().insert((new.latest(), handle));
         }
         self.marked = self.marked + usize::from(new != Mark::NONE) - usize::from(old != Mark::NONE);
         if let Some(upkeep) = self.upkeep.get_mut(handle.bucket()) {
@@ -330,7 +345,7 @@ impl Names {
 
     /// Return an upper bound of the bytes that the names use, their text included.
     pub(crate) fn bytes(&self) -> usize {
-        let mut bytes = self.perishable.len() * 32;
+        let mut bytes = self.counts().1 * 32;
         for (bucket, upkeep) in self.table.0.iter().zip(&self.upkeep) {
             bytes += bucket.slots.capacity() * size_of::<Slot>();
             bytes += (bucket.order.capacity() + upkeep.users.capacity() + upkeep.free.capacity()) * 4;
@@ -346,6 +361,11 @@ impl Names {
     #[cfg(test)]
     pub(crate) fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_perishable_limit(&mut self, limit: usize) {
+        self.perishable_limit = limit;
     }
 
     #[cfg(test)]
@@ -372,11 +392,15 @@ impl Names {
         }
     }
 
-    fn forget_oldest(&mut self) {
-        let Some(&(_, handle)) = self.perishable.first() else { return };
+    fn oldest(&self, churn: Churn) -> Option<(Stamp, Handle)> {
+        self.perishable.get(&churn)?.first().copied()
+    }
+
+    fn forget_oldest(&mut self, churn: Churn) {
+        let Some((_, handle)) = self.oldest(churn) else { return };
         match self.table.name(handle).cloned() {
             Some(name) => self.write(handle, &name, Mark::NONE),
-            None => drop(self.perishable.pop_first()),
+            None => drop(self.perishable.entry(churn).or_default().pop_first()),
         }
     }
 

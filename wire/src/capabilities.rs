@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `gossip/src/view.rs`, `admission` | It does not say whom it serves |
 //! | `gossip/src/mesh/exchange.rs`, `IMPLIED_CHANNELS` | It lists all channels for a peer that does not send this |
+//! | `gossip/src/catalogue/temporary.rs`, `Rememberers` | It remembers deleted auto-delete queues for a week or longer, so all nodes do beside it |
 //! | `gossip/src/replay.rs` | It may seal a packet twice, with a short and a long generation |
 //! | `node/mesh/cluster/src/changes/deletion_news.rs` | It sends deletions this way while it remembers a member of 0.2.0 |
 //! | `node/mesh/homes/src/messages.rs`, `Backlogs` | It asks this while it lacks a peer's status |

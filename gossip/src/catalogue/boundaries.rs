@@ -21,7 +21,7 @@ use crate::{
     stamp::{Deletion, Stamp},
 };
 
-const PREFIX: [u8; 2] = [2, 4];
+pub(super) const PREFIX: [u8; 2] = [2, 4];
 
 /// What a user has asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

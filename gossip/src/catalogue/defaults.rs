@@ -20,7 +20,6 @@ use super::{
     Catalogue,
     notes::Note,
     policies::{POLICY, history_at, note_key, policy_at},
-    policy_edits::RETRACTED,
     policy_history::PolicyHistory,
 };
 use crate::{
@@ -99,8 +98,8 @@ fn value_bytes(value: Option<&str>) -> Vec<u8> {
 }
 
 /// `None` if the note went with its queue.
-fn declared_in(Note { mut value, .. }: Note<'_>) -> Option<Value<'_>> {
-    if value == RETRACTED { None } else { take_value(&mut value) }
+fn declared_in(note @ Note { mut value, .. }: Note<'_>) -> Option<Value<'_>> {
+    if note.is_retraction() { None } else { take_value(&mut value) }
 }
 
 /// It ignores the order of words and of a list's items, which a program may take from a set.
@@ -127,7 +126,7 @@ impl Catalogue {
             }
             None => return self.note_policy(note),
         };
-        if note.value.is_empty() || note.value == RETRACTED {
+        if note.value.is_empty() || note.is_retraction() {
             index.remove(note.key);
         } else {
             index.insert(note.key.to_vec());
@@ -262,7 +261,7 @@ impl Catalogue {
         let (stamp, keys) = (self.deleted_at(name), self.keys_of_defaults(name, true));
         let delete = |key: &Vec<u8>| match is_known_everywhere {
             true => self.put_note(Note { stamp, key, value: &[] }),
-            false => self.retract(key),
+            false => self.retract(key, stamp),
         };
         keys.iter().filter_map(delete).collect()
     }

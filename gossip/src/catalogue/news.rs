@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Catalogue;
 use crate::{
-    ADDRESSES_MAX, About, Name, NodeId, Now, REGISTRANTS_MAX, TEXT_MAX,
+    ADDRESSES_MAX, About, Churn, Name, NodeId, Now, REGISTRANTS_MAX, TEXT_MAX,
     fact::{Fact, VERSION_MAX},
     names::{Handle, Mark, bytes_hash, mix, text_hash},
     stamp::Stamp,
@@ -321,11 +321,18 @@ impl Catalogue {
 
     /// Merge a checked mark, unless it would be forgotten at once. Return whether it was new.
     pub(super) fn accept_mark(&mut self, now: Now, handle: Handle, mark: Mark) -> bool {
-        let is_dead = mark.made <= mark.gone;
-        if is_dead && (mark.gone <= self.ago(now, super::TOMBSTONE_MS) || self.names.is_too_old(mark.gone)) {
-            return false;
-        }
         let Some(name) = self.names.name(handle).cloned() else { return false };
+        if mark.made <= mark.gone {
+            let churn = Churn::of(&name);
+            let is_temporary = churn == Churn::Temporary;
+            let is_too_old = mark.gone <= self.ago(now, super::TOMBSTONE_MS)
+                || self.names.is_too_old(churn, mark.gone)
+                || (is_temporary && Some(mark.gone) <= self.horizon(now));
+            // The deletion of a temporary queue is soon that old, and still has to end one that lives here.
+            if is_too_old && !(is_temporary && self.names.mark(handle).is_live()) {
+                return false;
+            }
+        }
         self.mark(now, handle, &name, mark)
     }
 }

@@ -1,8 +1,8 @@
 //! Notes: what newer nodes tell each other through nodes that do not understand it.
 //!
 //! A note is a key, a value and a stamp. Of two notes with the same key the later one wins. An empty value deletes
-//! the key, and is remembered for a week. Every node keeps all notes and passes them on, so a mesh of several
-//! versions loses none, whichever nodes go. A feature that all nodes must know about writes notes, and needs no
+//! the key, and is remembered for a week, or [much less](super::temporary). Every node keeps all notes and passes them on, so a mesh
+//! of several versions loses none, whichever nodes go. A feature that all nodes must know about writes notes, and needs no
 //! change of the formats.
 //!
 //! ```text
@@ -40,7 +40,7 @@ use super::{
     storage::STORAGE, unlisted,
 };
 use crate::{
-    Name, NodeId, Now,
+    Churn, Name, NodeId, Now,
     codec::{take, take_byte, take_slice},
     names::{Mark, bytes_hash},
     packet::Items,
@@ -64,6 +64,20 @@ enum Worth {
     PastPolicy,
     /// It is never dropped. So is a note that this version does not understand.
     InForce,
+}
+
+/// The order in which notes are dropped.
+type Rank = (Churn, Worth, Stamp);
+
+/// What goes soon if it is about a temporary queue. Its orders go with its name.
+const SHORT_LIVED: [Worth; 2] = [Worth::Expiring, Worth::PastPolicy];
+
+fn is_short_lived((churn, worth, _): Rank) -> bool {
+    churn == Churn::Temporary && SHORT_LIVED.contains(&worth)
+}
+
+fn expires(rank: Rank) -> bool {
+    rank.1 == Worth::Expiring || is_short_lived(rank)
 }
 
 /// A parsed note. Its stamp has not been checked.
@@ -105,6 +119,13 @@ impl<'a> Note<'a> {
         }
     }
 
+    /// The time is that from which it is remembered.
+    fn rank(&self) -> Rank {
+        let worth = self.worth();
+        let churn = if worth == Worth::InForce { Churn::Lasting } else { self.churn() };
+        (churn, worth, self.retracted_at().unwrap_or(self.stamp))
+    }
+
     pub(super) fn to_bytes(self) -> Vec<u8> {
         let stamp = self.stamp.bits().to_le_bytes();
         let rest = [&stamp[..], &[self.key.len() as u8], self.key, self.value].concat();
@@ -119,11 +140,10 @@ type NotePlace = (u8, Bytes);
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     notes: BTreeMap<NotePlace, Bytes>,
-    /// The order in which notes are dropped.
-    ranks: BTreeSet<(Worth, Stamp, NotePlace)>,
+    ranks: BTreeSet<(Rank, NotePlace)>,
     /// How many notes say that a name is paused.
     pub(super) pauses: usize,
-    /// How many are [expiring](Worth::Expiring).
+    /// How many are forgotten in time.
     expiring: usize,
     /// How many of those write a node off.
     write_offs: usize,
@@ -151,21 +171,22 @@ impl Notes {
             }
             self.remove(&place);
         }
-        let rank = (note.worth(), note.stamp, place.clone());
+        let rank = note.rank();
         if self.notes.len() >= NOTES_MAX {
-            match self.ranks.first().cloned().filter(|first| first.0 != Worth::InForce && *first < rank) {
-                Some((.., first)) => self.discard(&first),
+            let first = self.ranks.first().filter(|((_, worth, _), _)| *worth != Worth::InForce);
+            match first.filter(|(least, at)| (least, at) < (&rank, &place)).cloned() {
+                Some((_, first)) => self.discard(&first),
                 None => return false,
             }
         }
-        self.ranks.insert(rank);
+        self.ranks.insert((rank, place.clone()));
         if let Some(entry) = boundaries::parse(&note) {
             self.with_new_boundaries.insert(entry.0.clone());
             self.boundaries.insert(entry);
         }
         self.unlisted.extend(unlisted::awaited_until(&note).map(|until| (until, place.1.clone())));
         self.pauses += usize::from(note.is_pause());
-        self.expiring += usize::from(note.worth() == Worth::Expiring);
+        self.expiring += usize::from(expires(rank));
         self.write_offs += usize::from(note.is_write_off());
         self.flip(bucket, bytes);
         self.notes.insert(place, Bytes::copy_from_slice(bytes));
@@ -200,12 +221,22 @@ impl Notes {
     }
 
     /// Forget the expiring notes up to this stamp.
-    pub(super) fn forget_until(&mut self, limit: Stamp) {
-        while let Some((Worth::Expiring, stamp, place)) = self.ranks.first().cloned()
-            && stamp <= limit
-        {
-            self.discard(&place);
-        }
+    pub(super) fn forget_expiring(&mut self, churn: Churn, limit: Stamp) {
+        while self.forget_first((churn, Worth::Expiring, limit)).is_some() {}
+    }
+
+    /// Forget what is left of temporary queues up to this stamp. Return the keys of the policies that were unset.
+    pub(super) fn forget_temporary(&mut self, limit: Stamp) -> Vec<Bytes> {
+        self.forget_expiring(Churn::Temporary, limit);
+        std::iter::from_fn(|| self.forget_first((Churn::Temporary, Worth::PastPolicy, limit))).collect()
+    }
+
+    /// Forget the oldest note of a churn and worth, unless it is later than the limit. Return its key.
+    fn forget_first(&mut self, limit @ (churn, worth, _): Rank) -> Option<Bytes> {
+        let first = self.ranks.range(((churn, worth, Stamp::NEVER), NotePlace::default())..).next();
+        let (_, place) = first.filter(|(rank, _)| *rank <= limit)?.clone();
+        self.discard(&place);
+        Some(place.1)
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = Note<'_>> {
@@ -222,7 +253,8 @@ impl Notes {
         let Some(bytes) = self.notes.remove(place) else { return };
         self.flip(place.0, &bytes);
         if let Some(note) = Note::parse(&bytes) {
-            self.ranks.remove(&(note.worth(), note.stamp, place.clone()));
+            let rank = note.rank();
+            self.ranks.remove(&(rank, place.clone()));
             if let Some(entry) = boundaries::parse(&note) {
                 self.boundaries.remove(&entry);
             }
@@ -230,7 +262,7 @@ impl Notes {
                 self.unlisted.remove(&(until, place.1.clone()));
             }
             self.pauses -= usize::from(note.is_pause());
-            self.expiring -= usize::from(note.worth() == Worth::Expiring);
+            self.expiring -= usize::from(expires(rank));
             self.write_offs -= usize::from(note.is_write_off());
         }
     }
@@ -322,7 +354,10 @@ impl Catalogue {
         if !is_exempt && let Err(why) = self.check_mark(now, Mark { made: note.stamp, gone: Stamp::NEVER }) {
             return Heard::Refused(why);
         }
-        let is_forgotten = note.worth() == Worth::Expiring && note.stamp <= self.ago(now, super::WEEK_MS);
+        let rank @ (_, worth, since) = note.rank();
+        let is_forgotten = (worth == Worth::Expiring && since <= self.ago(now, super::WEEK_MS))
+            // It is soon that old, and still has to replace what it has ended.
+            || (is_short_lived(rank) && Some(since) <= self.horizon(now) && self.notes.get(note.key).is_none());
         let joined = self.join_settings(note);
         let is_moot = is_forgotten || self.is_void(&note) || self.defend_status(now, &note);
         if is_moot || self.keep_note(joined.as_deref().unwrap_or(bytes)).is_none() {
@@ -383,189 +418,4 @@ pub(super) fn key_of(mut prefix: Vec<u8>, parts: &impl serde::Serialize) -> Opti
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use bruit_wire::{MeshMs, WallMs};
-
-    use super::*;
-    use crate::{About, NodeId};
-
-    const DAY: u64 = 24 * 60 * 60 * 1000;
-    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: WallMs(20_000 * DAY) };
-
-    fn note(ms: u64, key: &str, value: &str) -> Vec<u8> {
-        let stamp = Stamp::at(MeshMs(ms)).bits().to_le_bytes();
-        let rest = [&stamp[..], &[key.len() as u8], key.as_bytes(), value.as_bytes()].concat();
-        [&crc32fast::hash(&rest).to_le_bytes()[..], &rest].concat()
-    }
-
-    fn catalogue() -> Catalogue {
-        Catalogue::new(NodeId::new(1), 1, About::default())
-    }
-
-    fn exchange(from: &Catalogue, to: &mut Catalogue, room: usize) -> usize {
-        let notes = from.answer_notes(&to.notes_digest(), room);
-        let mut merged = Merged::default();
-        to.merge_notes(NOW, Items::new(&notes), &mut merged);
-        assert!(merged.refused.is_empty());
-        merged.news
-    }
-
-    #[test]
-    fn the_later_note_counts_in_whatever_order_they_come() {
-        let now = NOW.wall_ms.0;
-        let notes =
-            [note(now, "a", "1"), note(now + 1, "a", "2"), note(now + 1, "a", "3"), note(now, "b", "")];
-        let (mut one, mut two) = (catalogue(), catalogue());
-        for (first, second) in notes.iter().zip(notes.iter().rev()) {
-            one.hear_note(NOW, first);
-            two.hear_note(NOW, second);
-        }
-        assert_ne!(one.notes_hash(), 0);
-        assert_eq!(one.notes_hash(), two.notes_hash());
-        let kept: BTreeSet<_> = one.notes.notes.values().map(|note| note.to_vec()).collect();
-        assert_eq!(kept, notes[2..].iter().cloned().collect());
-        assert_eq!(one.hear_note(NOW, &notes[1]), Heard::Known);
-    }
-
-    #[test]
-    fn an_exchange_brings_what_is_missing_even_in_parts() {
-        let (mut one, mut two) = (catalogue(), catalogue());
-        for number in 0..2_000 {
-            let note = note(NOW.wall_ms.0, &format!("key-{number}"), "value");
-            if number % 5 != 0 {
-                one.hear_note(NOW, &note);
-            }
-            if number % 3 != 0 {
-                two.hear_note(NOW, &note);
-            }
-        }
-        let mut rounds = 0;
-        while one.notes_hash() != two.notes_hash() {
-            exchange(&one, &mut two, 10_000);
-            exchange(&two, &mut one, 10_000);
-            rounds += 1;
-        }
-        assert!((3..10).contains(&rounds), "{rounds}");
-        assert_eq!(exchange(&one, &mut two, 10_000), 0);
-    }
-
-    #[test]
-    fn golden_digest() {
-        let mut catalogue = catalogue();
-        catalogue.hear_note(NOW, &note(NOW.wall_ms.0, "key", "value"));
-        assert_eq!(catalogue.notes_digest(), b"\xf5\x47\xfd\x7a\x63\x5f\xbb\x63\xbd");
-    }
-
-    #[test]
-    fn what_is_damaged_or_from_the_future_is_refused() {
-        let mut catalogue = catalogue();
-        let good = note(NOW.wall_ms.0, "key", "value");
-        for at in 0..good.len() {
-            let mut bad = good.clone();
-            bad[at] ^= 0x10;
-            assert_eq!(catalogue.hear_note(NOW, &bad), Heard::Refused("malformed note"));
-            assert_eq!(catalogue.hear_note(NOW, &good[..at]), Heard::Refused("malformed note"));
-        }
-        let bad = [note(NOW.wall_ms.0, "", "value"), note(NOW.wall_ms.0, "key", &"v".repeat(NEWS_MAX))];
-        for bad in bad.iter().chain([&note(NOW.wall_ms.0 + 3 * DAY, "key", "value")]) {
-            assert!(matches!(catalogue.hear_note(NOW, bad), Heard::Refused(_)));
-        }
-        assert_eq!(catalogue.notes_hash(), 0);
-        assert!(matches!(catalogue.hear_note(NOW, &good), Heard::News(_)));
-    }
-
-    #[test]
-    fn a_deletion_is_forgotten_after_a_week() {
-        let mut catalogue = catalogue();
-        let gone = note(NOW.wall_ms.0, "key", "");
-        catalogue.hear_note(NOW, &note(NOW.wall_ms.0 - 1, "key", "value"));
-        catalogue.hear_note(NOW, &gone);
-        catalogue.hear_note(NOW, &note(NOW.wall_ms.0 - 30 * DAY, "old", "value"));
-        assert_eq!(catalogue.notes.notes.len(), 2);
-        let later = Now { elapsed: Duration::from_millis(8 * DAY), wall_ms: NOW.wall_ms.plus(8 * DAY) };
-        catalogue.tick(later);
-        assert_eq!(catalogue.notes.notes.len(), 1);
-        assert_eq!(catalogue.hear_note(later, &gone), Heard::Known);
-        assert_eq!(catalogue.notes.notes.len(), 1);
-    }
-
-    #[test]
-    fn nodes_that_retire_take_no_room_from_orders_and_are_forgotten_after_a_week() {
-        let mut catalogue = catalogue();
-        let nodes = (2..10_002).map(NodeId::new);
-        let notes: Vec<Bytes> = nodes.filter_map(|node| Some(catalogue.write_off(NOW, node, 1)?.1)).collect();
-        assert!(catalogue.was_written_off(NodeId::new(2)) && catalogue.notes.are_few());
-        assert!(catalogue.remembers_departures());
-
-        let later = Now { elapsed: Duration::from_millis(8 * DAY), wall_ms: NOW.wall_ms.plus(8 * DAY) };
-        catalogue.tick(later);
-        assert_eq!(catalogue.hear_note(later, &notes[0]), Heard::Known);
-        assert_eq!((catalogue.notes.notes.len(), catalogue.remembers_departures()), (0, false));
-    }
-
-    #[test]
-    fn an_unlisted_node_is_awaited_until_its_time_is_up_whatever_the_wall_clock_does() {
-        let gossip = ([10, 0, 0, 2], 4160).into();
-        let peer = crate::Peer { id: NodeId::new(2), generation: 1, renewal: 0, gossip, mesh_port: 4161 };
-        let mut catalogue = catalogue();
-        catalogue.tick(NOW);
-        catalogue.unlist(NOW, &peer, &"h".repeat(255), Duration::from_secs(20));
-        let awaited = |passed_ms, step_ms| {
-            let elapsed = NOW.elapsed + Duration::from_millis(passed_ms);
-            let now = Now { elapsed, wall_ms: NOW.wall_ms.plus(passed_ms + step_ms) };
-            catalogue.unlisted(now).count()
-        };
-        assert_eq!([awaited(0, 2 * DAY), awaited(DAY - 21_000, 0), awaited(DAY - 19_000, 0)], [1, 1, 0]);
-    }
-
-    #[test]
-    fn a_retirement_holds_for_the_earlier_lives_of_a_node_and_not_for_later_ones() {
-        let gossip = ([10, 0, 0, 2], 4160).into();
-        let life =
-            |generation| crate::Peer { id: NodeId::new(2), generation, renewal: 0, gossip, mesh_port: 4161 };
-        let mut catalogue = catalogue();
-        catalogue.note_retired(NOW, &life(5));
-        catalogue.write_off(NOW, NodeId::new(2), 5);
-        assert_eq!([3, 5, 6].map(|generation| catalogue.has_retired(&life(generation))), [true, true, false]);
-
-        // Its drain was cancelled, and a user has had it forgotten later.
-        catalogue.write_off(NOW, NodeId::new(2), 6);
-        assert!(!catalogue.has_retired(&life(3)));
-    }
-
-    /// Notes with room for `room` more.
-    fn nearly_full(room: usize) -> Notes {
-        let filler =
-            (room..NOTES_MAX).map(|number| ((0, Bytes::from(number.to_be_bytes().to_vec())), Bytes::new()));
-        Notes { notes: filler.collect(), ..Notes::default() }
-    }
-
-    #[test]
-    fn a_flood_drops_the_same_notes_on_every_node_and_none_that_is_in_force() {
-        let written =
-            |ms, key: &[u8], value: &[u8]| Note { stamp: Stamp::at(MeshMs(ms)), key, value }.to_bytes();
-        let in_force = [
-            written(1, b"\x03orders\xffkeep", b"\x01\x027d"),
-            written(2, b"\x02\x01orders\xff", b"\x01"),
-            written(3, b"\x77of a later version", b"?"),
-        ];
-        let unset = written(4, b"\x03orders\xffexpire", b"\0\0");
-        let resumed = (0..50).map(|at| written(100 + at, &[2, 1, b'A' + at as u8, 0xff], b"\0"));
-        let flood: Vec<_> = in_force.iter().cloned().chain([unset]).chain(resumed).collect();
-        let take = |notes: &mut Notes, bytes: &[u8]| notes.take(Note::parse(bytes).unwrap(), bytes);
-        let has = |notes: &Notes, bytes: &[u8]| notes.get(Note::parse(bytes).unwrap().key).is_some();
-        let (mut one, mut two) = (nearly_full(10), nearly_full(10));
-        for (first, second) in flood.iter().zip(flood.iter().rev()) {
-            take(&mut one, first);
-            take(&mut two, second);
-        }
-        assert_eq!((one.hash(), one.notes.len()), (two.hash(), NOTES_MAX));
-        assert!(flood[..4].iter().all(|bytes| has(&one, bytes)));
-
-        let later = (0..20).filter(|at| take(&mut one, &written(1000, &[0x77, *at], b"?"))).count();
-        assert_eq!((later, one.pauses), (7, 1));
-        assert!(in_force.iter().all(|bytes| has(&one, bytes)));
-    }
-}
+mod tests;

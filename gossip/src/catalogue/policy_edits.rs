@@ -2,11 +2,16 @@
 //!
 //! All notes of a change have one stamp, so of two overlapping changes the same one wins for every policy that both name.
 
+use bruit_wire::MeshMs;
+
 use super::{Catalogue, defaults::Step, notes::Note, policies::note_key};
-use crate::{Now, names::mix, stamp::Stamp};
+use crate::{Churn, Now, names::mix, stamp::Stamp};
 
 /// The value of a policy that went with its queue. It reads as unset, by nobody.
-pub(super) const RETRACTED: &[u8] = &[0, 0];
+const RETRACTED: &[u8] = &[0, 0];
+/// In place of the author: the retraction of a temporary queue's policy goes on with its time, in decimal ms. Its stamp is as old as
+/// the policy, so it would be forgotten before it has spread.
+const AT: &[u8] = b"@";
 /// By how much a retraction and a renewal outrank the note that they replace. Joining two notes adds 1.
 const RETRACTION: u64 = 2;
 const RENEWAL: u64 = 4;
@@ -53,13 +58,18 @@ impl Catalogue {
             }
             _ if self.policies.get(&key[..]).is_none() => Vec::new(),
             PolicyEdit::Forget => Vec::from_iter(self.put_note(Note { stamp, key: &key, value: &[] })),
-            PolicyEdit::Retract => Vec::from_iter(self.retract(&key)),
+            PolicyEdit::Retract => Vec::from_iter(self.retract(&key, stamp)),
             PolicyEdit::Renew => Vec::from_iter(self.outrank(&key, RENEWAL, None)),
         }
     }
 
-    pub(super) fn retract(&mut self, key: &[u8]) -> Option<Vec<u8>> {
-        self.outrank(key, RETRACTION, Some(RETRACTED))
+    /// `stamp` is that of the command.
+    pub(super) fn retract(&mut self, key: &[u8], stamp: Stamp) -> Option<Vec<u8>> {
+        let mut value = RETRACTED.to_vec();
+        if (Note { stamp, key, value: RETRACTED }).churn() == Churn::Temporary {
+            value.extend([AT, stamp.ms().0.to_string().as_bytes()].concat());
+        }
+        self.outrank(key, RETRACTION, Some(&value))
     }
 
     /// Replace a note by one that is barely later, with another value or the same.
@@ -73,6 +83,19 @@ impl Catalogue {
     pub(super) fn put_note(&mut self, note: Note<'_>) -> Option<Vec<u8>> {
         let bytes = note.to_bytes();
         self.keep_note(&bytes).map(|()| bytes)
+    }
+}
+
+impl Note<'_> {
+    pub(super) fn is_retraction(&self) -> bool {
+        self.value == RETRACTED || self.retracted_at().is_some()
+    }
+
+    /// When a policy was retracted, if its note says so.
+    pub(super) fn retracted_at(&self) -> Option<Stamp> {
+        let digits =
+            self.value.strip_prefix(RETRACTED)?.strip_prefix(AT).filter(|_| self.is_unset_policy())?;
+        Some(Stamp::at(MeshMs(str::from_utf8(digits).ok()?.parse().ok()?)).max(self.stamp))
     }
 }
 

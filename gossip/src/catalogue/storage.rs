@@ -213,6 +213,7 @@ impl Catalogue {
         self.changed += 1;
         let Some((generation, [flags, rest @ ..])) = note.value.split_first_chunk() else {
             self.storages.remove(&node);
+            self.rememberers.remove(&node);
             return;
         };
         let has = |flag| flags & flag != 0;
@@ -246,6 +247,11 @@ impl Catalogue {
             admission: Admission::parse(rest),
         };
         self.storages.insert(node, statement);
+        if capabilities.has(bruit_wire::Capability::Amqp) {
+            self.rememberers.remove(&node);
+        } else {
+            self.rememberers.insert(node);
+        }
     }
 
     /// What these members have said since they last started.

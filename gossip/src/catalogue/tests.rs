@@ -14,6 +14,7 @@ mod names;
 mod registrants;
 mod saved;
 mod size;
+mod temporary;
 
 const WALL_MS: u64 = 1_800_000_000_000;
 

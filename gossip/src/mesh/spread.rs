@@ -295,6 +295,7 @@ impl Mesh {
     }
 
     pub(super) fn hear_all(&mut self, now: Now, sender: NodeId, items: Items<'_>) {
+        self.catalogue.forget_temporary(now);
         for bytes in items {
             if bytes.len() > ITEM_MAX {
                 self.refuse("news too long");
@@ -515,6 +516,7 @@ impl Mesh {
         let mut builder = Builder::swim(packet);
         match packet.first() {
             Some(&codec::PING) => {
+                self.catalogue.forget_temporary(now);
                 let (members, catalogue) = self.hashes();
                 builder.push(&Item::Summary { members, catalogue }.to_bytes());
                 let notes = self.catalogue.notes_hash();

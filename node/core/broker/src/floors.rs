@@ -16,6 +16,8 @@ use bruit_wire::{TopicName, amqp};
 
 /// Most deleted topics whose end is remembered.
 const DELETED_MAX: usize = 16_384;
+/// Auto-delete queues are remembered apart, since clients delete them all day: between this many and twice as many.
+const TEMPORARY_MIN: usize = 4_096;
 
 /// The first sequence numbers for new topics.
 #[derive(Debug)]
@@ -30,6 +32,10 @@ pub(crate) struct Floors {
     ephemeral: u64,
     /// The topics that were deleted since this start.
     deleted: BTreeMap<TopicName, Deleted>,
+    /// The same for auto-delete queues: the latest, and those before them.
+    temporary: [BTreeMap<TopicName, Deleted>; 2],
+    /// Above the numbers of those that `temporary` has no room for.
+    temporary_forgotten: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -61,6 +67,8 @@ impl Floors {
             // 65,536 messages a second.
             ephemeral: (wall_ms / 1000) << 16,
             deleted: BTreeMap::new(),
+            temporary: Default::default(),
+            temporary_forgotten: 0,
         }
     }
 
@@ -69,8 +77,9 @@ impl Floors {
         if ends_with_process(name) {
             return self.ephemeral..self.ephemeral;
         }
-        let (from, first) =
-            (self.at_start.max(self.deleted_below(name)), self.this_start.max(self.journalled));
+        let forgotten = if is_temporary(name) { self.temporary_forgotten } else { 0 };
+        let from = self.at_start.max(self.deleted_below(name)).max(forgotten);
+        let first = self.this_start.max(self.journalled);
         // Only a start leaves a gap, and that is a wide one.
         if from.saturating_add(LEFT_OUT) <= self.this_start { from..first } else { first..first }
     }
@@ -82,8 +91,11 @@ impl Floors {
             return;
         }
         self.journalled = self.journalled.max(unused.end);
-        let reach = self.deleted.get(name).map_or(reach, |earlier| earlier.reach.max(reach));
+        let reach = self.deletion(name).map_or(reach, |earlier| earlier.reach.max(reach));
         let below = if reach == Reach::EarlierLives { unused.end } else { unused.start };
+        if is_temporary(name) {
+            return self.note_temporary(name, Deleted { below, reach });
+        }
         self.deleted.insert(name.clone(), Deleted { below, reach });
         if self.deleted.len() > DELETED_MAX
             && let Some((_, forgotten)) = self.deleted.pop_first()
@@ -92,14 +104,28 @@ impl Floors {
         }
     }
 
+    fn note_temporary(&mut self, name: &TopicName, deleted: Deleted) {
+        let [latest, earlier] = &mut self.temporary;
+        latest.insert(name.clone(), deleted);
+        if latest.len() >= TEMPORARY_MIN {
+            let forgotten = std::mem::replace(earlier, std::mem::take(latest));
+            let ends = forgotten.into_values().map(|it| it.below);
+            self.temporary_forgotten = ends.fold(self.temporary_forgotten, u64::max);
+        }
+    }
+
+    fn deletion(&self, name: &TopicName) -> Option<&Deleted> {
+        self.temporary.iter().chain([&self.deleted]).find_map(|deleted| deleted.get(name))
+    }
+
     /// The number behind the messages that were deleted with a topic since this start.
     pub(crate) fn deleted_below(&self, name: &TopicName) -> u64 {
-        self.deleted.get(name).map_or(0, |deleted| deleted.below)
+        self.deletion(name).map_or(0, |deleted| deleted.below)
     }
 
     /// Whether everything that earlier lives of this node have accepted for a topic is deleted.
     pub(crate) fn has_deleted_earlier_lives(&self, name: &TopicName) -> bool {
-        self.deleted.get(name).is_some_and(|deleted| deleted.reach == Reach::EarlierLives)
+        self.deletion(name).is_some_and(|deleted| deleted.reach == Reach::EarlierLives)
     }
 
     /// The number behind the messages of all topics that were deleted before this start.
@@ -116,4 +142,31 @@ impl Floors {
 /// Whether a topic outlasts no restart, and has no copies. Its deletion then says nothing about the numbers of other topics.
 fn ends_with_process(name: &TopicName) -> bool {
     name.is_ephemeral() || amqp::is_exclusive(name.as_str())
+}
+
+fn is_temporary(name: &TopicName) -> bool {
+    amqp::Kind::of(name.as_str()) == Some(amqp::Kind::AutoDeleteQueue)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_auto_delete_queues_take_no_room_from_other_topics() {
+        let name = |text: &str| TopicName::new(text).unwrap();
+        let mut floors = Floors::new(1, Numbering::default().with_gap(), 0);
+        let first = floors.unknown(&name("alerts")).end;
+        floors.note_deleted(&name("alerts"), first..first, Reach::EarlierLives);
+        let last = first + 2 * DELETED_MAX as u64;
+        for end in first..=last {
+            floors.note_deleted(&name(&format!("amq.t.{end}")), end..end, Reach::EarlierLives);
+        }
+        assert_eq!((floors.deleted_below(&name("alerts")), floors.at_start()), (first, 1));
+        assert_eq!(floors.unknown(&name("lost")), 1..last);
+
+        let [oldest, newest] = [first, last].map(|end| name(&format!("amq.t.{end}")));
+        assert_eq!([&oldest, &newest].map(|it| floors.deleted_below(it)), [0, last]);
+        assert!(floors.unknown(&oldest).is_empty(), "a replica must not bring its messages back");
+    }
 }

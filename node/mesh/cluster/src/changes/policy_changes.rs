@@ -18,7 +18,7 @@ use std::{
 };
 
 use bruit_broker::Moment;
-use bruit_gossip::View;
+use bruit_gossip::{Churn, View};
 use bruit_policy::{Policies, Policy};
 use bruit_wire::{MeshMs, TopicName, WallMs};
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ use crate::membership::lateness::CLOCKS_APART_MS;
 
 /// How long a change waits to be told its age. The node that knows it may be gone.
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
-/// How many changes are remembered after they are done with.
+/// How many changes are remembered after they are done with. Those of temporary queues count apart.
 const PAST_MAX: usize = 1024;
 
 /// The pattern and key of a policy.
@@ -72,6 +72,7 @@ pub(crate) struct PolicyChange {
 #[derive(Debug)]
 pub(crate) struct Past {
     name: PolicyName,
+    is_temporary: bool,
     pub(crate) before: Option<String>,
     pub(crate) heard_ms: WallMs,
 }
@@ -105,11 +106,15 @@ impl PolicyChanges {
         for change in
             changes.iter().filter(|it| it.followed_by_ms.is_none() && it.followed_by_stamp.is_none())
         {
-            if self.past.len() == PAST_MAX {
-                self.past.pop_front();
+            let is_temporary = Churn::of_policy(&change.pattern, &change.key) == Churn::Temporary;
+            let is_alike = |past: &Past| past.is_temporary == is_temporary;
+            if self.past.iter().filter(|past| is_alike(past)).count() == PAST_MAX
+                && let Some(oldest) = self.past.iter().position(is_alike)
+            {
+                self.past.remove(oldest);
             }
             let name = (change.pattern.clone(), change.key.clone());
-            self.past.push_back(Past { name, before: change.before.clone(), heard_ms });
+            self.past.push_back(Past { name, is_temporary, before: change.before.clone(), heard_ms });
         }
         changes.sort_by_key(|change| change.owed_from.is_none());
         self.extend(changes);
@@ -254,6 +259,19 @@ mod tests {
         let made = made_ms.map(|ms| Moment { node: Default::default(), wall: WallMs(ms) });
         let dates = Dates { changes: vec![MeshMs(set_ms)], made };
         changes.date(&mut [(("t".into(), "added".into()), dates)].into());
+    }
+
+    #[test]
+    fn the_bindings_of_temporary_queues_push_only_each_other_out_of_the_past() {
+        let mut changes = PolicyChanges::default();
+        let binding =
+            |at| PolicyChange { pattern: "amq.x.e".into(), ..change(&format!("route:amq.t.{at}"), None) };
+        changes.add(
+            [change("route:audit", None)].into_iter().chain((0..=PAST_MAX).map(binding)).collect(),
+            WallMs(0),
+        );
+        let asked = [("t", "route:audit"), ("amq.x.e", "route:amq.t.0"), ("amq.x.e", "route:amq.t.1")];
+        assert_eq!(asked.map(|(pattern, key)| changes.last_of(pattern, key).is_some()), [true, false, true]);
     }
 
     #[test]

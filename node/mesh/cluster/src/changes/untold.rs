@@ -8,7 +8,7 @@ use std::{
 };
 
 use bruit_broker::millis;
-use bruit_gossip::{NodeId, REMEMBERED};
+use bruit_gossip::{Churn, NodeId, REMEMBERED};
 use bruit_wire::MeshMs;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ use super::policy_changes::PolicyName;
 const COMMAND: Duration = Duration::from_secs(2);
 /// For how long it stays in any case, since a node may just be joining.
 const KEPT_MIN: Duration = Duration::from_secs(60);
-/// Most policies that stay for longer, or that a member is reminded of at once.
+/// Most policies that stay for longer, or that a member is reminded of at once. As many of temporary queues stay besides.
 const POLICIES_MAX: usize = 4096;
 /// Most changes of one policy.
 const CHANGES_MAX: usize = 16;
@@ -156,12 +156,15 @@ impl Untold {
         let behind = members.map(|all| Vec::from_iter(all.iter().filter(|it| !self.up_to_date.contains(it))));
         let is_awaited =
             |it: &Change| behind.as_ref().is_none_or(|all| all.iter().any(|id| !it.told.contains(id)));
-        let mut room = POLICIES_MAX;
-        self.policies.retain(|_, changes| {
-            changes.retain(|it| {
-                now < it.made_at + if room > 0 && is_awaited(it) { REMEMBERED } else { KEPT_MIN }
-            });
-            room = room.saturating_sub(usize::from(!changes.is_empty()));
+        let (mut for_temporary, mut for_others) = (POLICIES_MAX, POLICIES_MAX);
+        self.policies.retain(|(pattern, key), changes| {
+            let (room, longest) = match Churn::of_policy(pattern, key) {
+                Churn::Temporary => (&mut for_temporary, Churn::REMEMBERED),
+                Churn::Declared | Churn::Lasting => (&mut for_others, REMEMBERED),
+            };
+            changes
+                .retain(|it| now < it.made_at + if *room > 0 && is_awaited(it) { longest } else { KEPT_MIN });
+            *room = room.saturating_sub(usize::from(!changes.is_empty()));
             !changes.is_empty()
         });
     }
@@ -177,6 +180,20 @@ mod tests {
         let name = ("t/c".to_owned(), "only".to_owned());
         untold.add(name.clone(), MeshMs(7), now);
         untold.begin_barrier(vec![name])
+    }
+
+    #[test]
+    fn temporary_queues_take_no_room_from_a_change_that_a_member_has_missed() {
+        let mut untold = Untold::default();
+        change(&mut untold, Duration::ZERO);
+        for at in 0..2 * POLICIES_MAX {
+            untold.add((format!("amq.t.{at}/amqp"), "expire".into()), MeshMs(7), Duration::ZERO);
+        }
+        let left = [KEPT_MIN, Churn::REMEMBERED].map(|now| {
+            untold.forget(Some(&MEMBERS), now);
+            untold.policies.len()
+        });
+        assert_eq!(left, [POLICIES_MAX + 1, 1]);
     }
 
     #[test]

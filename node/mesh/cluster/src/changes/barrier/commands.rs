@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_gossip::{BoundaryId, Excerpt, Member, Name, NodeId, Producer, Verb, View};
+use bruit_gossip::{BoundaryId, Churn, Excerpt, Member, Name, NodeId, Producer, Verb, View};
 use bruit_journal::admission::Refused;
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 use tokio::{
@@ -455,7 +455,7 @@ impl Command {
             (id, news)
         });
         if verb == Verb::Create && self.has_entries {
-            self.changes.agenda.lock().requests.add(id, self.began);
+            self.changes.agenda.lock().requests.add(id, Churn::of(&self.name), self.began);
         }
         // A topic that is made from now on takes its channels from this view.
         self.changes.show();
