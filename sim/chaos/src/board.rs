@@ -18,6 +18,7 @@ use tokio::{
 };
 
 use crate::{
+    amqp_tap,
     bit_rate::BitRate,
     conduct::Manner,
     cpu_share::CpuShare,
@@ -38,6 +39,7 @@ pub(crate) struct Board {
     pub(crate) env: Env,
     pub(crate) now: Mutex<Conditions>,
     pub(crate) ledger: Mutex<Ledger>,
+    pub(crate) amqp: Mutex<amqp_tap::Shared>,
     pub(crate) sidecars: Mutex<Sidecars>,
     pub(crate) lines: Mutex<Lines>,
     pub(crate) meter: Mutex<Meter>,
@@ -118,6 +120,8 @@ pub(crate) struct Client {
     pub(crate) buffer: Option<String>,
     /// Its `topic/channel`.
     pub(crate) consumes: Option<String>,
+    /// Any others. Only AMQP has several consumers on one connection.
+    pub(crate) consumes_too: BTreeSet<String>,
     pub(crate) publishes: BTreeSet<String>,
     /// The moment for which a `disconnect` is waiting to close it.
     pub(crate) cut: Option<Cut>,
@@ -142,6 +146,7 @@ impl Board {
             env,
             now: Mutex::default(),
             ledger: ledger.into(),
+            amqp: Mutex::default(),
             sidecars: Mutex::default(),
             lines: Mutex::default(),
             meter: Mutex::default(),
@@ -332,18 +337,27 @@ impl Conditions {
 }
 
 impl Client {
+    pub(crate) fn add_queue(&mut self, queue: &str) {
+        if self.consumes.get_or_insert_with(|| queue.to_owned()) != queue {
+            self.consumes_too.insert(queue.to_owned());
+        }
+    }
+
+    /// Each `topic/channel` that it consumes.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = &String> {
+        self.consumes.iter().chain(&self.consumes_too)
+    }
+
     pub(crate) fn is_hit_by(&self, fault: &Fault) -> bool {
         match &fault.target {
-            Target::Consumers(_) => {
-                self.consumes.as_ref().is_some_and(|queue| fault.hits_consumers_of(queue))
-            }
+            Target::Consumers(_) => self.queues().any(|queue| fault.hits_consumers_of(queue)),
             Target::Producers(topic) => {
                 self.publishes.iter().any(|it| topic.as_ref().is_none_or(|topic| it == topic))
             }
             Target::Buffer(producer) => self.buffer.as_ref() == Some(producer),
             Target::Queue(queue) => match (&self.consumes, &queue.channel) {
-                (Some(consumed), Some(_)) => *consumed == fault.name,
-                (Some(consumed), None) => topic_of(consumed) == queue.topic,
+                (Some(_), Some(_)) => self.queues().any(|it| *it == fault.name),
+                (Some(_), None) => self.queues().any(|it| topic_of(it) == queue.topic),
                 (None, channel) => channel.is_none() && self.publishes.contains(&queue.topic),
             },
             _ => fault.nodes().contains(&self.node),

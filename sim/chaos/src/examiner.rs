@@ -132,7 +132,8 @@ impl<'a> Examiner<'a> {
     /// `jobs` ends with a kill of the program's node. Some of NSQ's libraries reconnect only after a minute, which would
     /// leave them no time to catch up.
     async fn wait_for_subscriber(self, latest: Instant, cut_short: &Exiting) {
-        let subscribes = self.board.ledger.lock().outside.consumed.values().any(|via| *via == Via::Nsq);
+        let subscribes =
+            self.board.ledger.lock().outside.consumed.values().any(|via| matches!(via, Via::Nsq | Via::Amqp));
         if !subscribes || self.board.plan.random != Some(Intensity::Jobs) {
             return;
         }
@@ -216,7 +217,7 @@ impl<'a> Examiner<'a> {
         status
     }
 
-    /// Whether the program is ready for messages over NSQ's protocol, and has none to finish.
+    /// Whether the program is ready for messages over NSQ's protocol or AMQP, and has none to finish.
     fn is_idle_subscriber(self) -> bool {
         let is_ready =
             self.board.now.lock().clients.values().any(|it| it.manner.is_outside && it.manner.is_ready);
@@ -255,7 +256,9 @@ impl<'a> Examiner<'a> {
             for Client { consumes, manner, .. } in now.clients.values_mut() {
                 let is_idle =
                     consumes.as_ref().and_then(|it| backlogs.get(it)).is_some_and(|it| !it.is_behind);
-                if is_idle && manner.is_outside && manner.is_ready && manner.stranded.is_none() {
+                // AMQP's heartbeats ask for no answer.
+                let can_answer = manner.is_outside && !manner.speaks_amqp && manner.stranded.is_none();
+                if is_idle && can_answer && manner.is_ready {
                     manner.probe = Probe::Due;
                     let by_default = self.board.plan.config.limits.client_timeout / 2;
                     interval = interval.max(manner.heartbeat.unwrap_or(by_default));
@@ -277,5 +280,5 @@ impl<'a> Examiner<'a> {
 
 /// The connections that have subscribed, each with its `topic/channel`.
 fn subscriptions(now: &Conditions) -> impl Iterator<Item = (&String, &Client)> {
-    now.clients.values().filter_map(|client| Some((client.consumes.as_ref()?, client)))
+    now.clients.values().flat_map(|client| client.queues().map(move |queue| (queue, client)))
 }

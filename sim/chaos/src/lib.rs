@@ -5,10 +5,10 @@
 //! [`board`], the run's shared state. Each node's [`faulty`] disk and network and its [`process`] consult the board, as do
 //! the [`link`]s between nodes, and the
 //! [`fault_proxy`], a proxy between the clients and a node. [`load`] runs the producers and consumers that the plan asks for,
-//! and [`bindings`] the clients of its exchanges. Those that speak AMQP record what they are told themselves.
+//! and [`bindings`] the clients of its exchanges. Those of them that speak AMQP record what they are told themselves.
 //! Packets between nodes wait for their hosts' [`line`](mod@line)s, and count as [`traffic`].
 //!
-//! The fault proxy's [`tap`] or [`http_tap`] decodes the traffic, also that of [`sqs`] and to an [`application`], and records each message's fate in the [`ledger`], and the [`observer`]
+//! The fault proxy's [`tap`], [`amqp_tap`] or [`http_tap`] decodes the traffic, also that of [`sqs`] and to an [`application`], and records each message's fate in the [`ledger`], and the [`observer`]
 //! adds what the nodes report. [`bruit_plans`] judges all that, given the [`leftovers`] on the nodes.
 //!
 //! A connection's [`passage`] through the fault proxy also notes the [`conduct`] of its consumer, and the [`examiner`] completes
@@ -22,6 +22,7 @@ mod ack_tap;
 pub mod amqp_client;
 mod amqp_consuming;
 mod amqp_publishing;
+mod amqp_tap;
 mod answering;
 mod application;
 mod binary;

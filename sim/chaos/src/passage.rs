@@ -22,6 +22,7 @@ use tokio::{
 
 use crate::{
     ack_tap::AckTap,
+    amqp_tap::{AmqpTap, is_amqp},
     board::{Board, Client, Cut},
     conduct::{Moment, Probe},
     http_tap::HttpTap,
@@ -51,6 +52,8 @@ pub(crate) struct Passage {
     board: Arc<Board>,
     /// The connection's number on the board.
     number: u64,
+    /// What stories call its client.
+    name: String,
     node: usize,
     protocol: Protocol,
     tap: Mutex<Box<dyn Tap>>,
@@ -77,6 +80,7 @@ impl Passage {
         Self {
             board,
             number,
+            name: name.to_owned(),
             node,
             protocol,
             tap: Mutex::new(tap),
@@ -174,10 +178,14 @@ impl Passage {
         mut to: impl AsyncWrite + Unpin,
         unsent: &mut Vec<u8>,
     ) -> io::Result<Vec<u8>> {
+        let mut may_be_amqp = self.protocol == Protocol::Nsq;
         loop {
             let held = unsent.len();
             let read = from.read_buf(unsent).await;
             let has_hung_up = unsent.len() == held;
+            if std::mem::take(&mut may_be_amqp) && is_amqp(unsent) {
+                *self.tap.lock() = Box::new(AmqpTap::new(Arc::clone(&self.board), self.number, &self.name));
+            }
             self.heard(has_hung_up);
             self.unblocked().await;
             let has_fin = self.tap.lock().read_from_client(&unsent[held..]);
@@ -360,12 +368,17 @@ impl Passage {
     }
 
     fn record_end(&self) {
-        let Some(queue) = self.client(|it| it.consumes.clone()) else { return };
+        for queue in self.client(|it| Vec::from_iter(it.queues().cloned())) {
+            self.record_end_for(&queue);
+        }
+    }
+
+    fn record_end_for(&self, queue: &str) {
         let (stranded, probe) = self.client(|it| (it.manner.stranded, it.manner.probe));
         let (node, at) = (self.board.plan.nodes[self.node].0.clone(), self.board.clock());
 
         let mut ledger = self.board.ledger.lock();
-        let consumers = ledger.conduct.of(&queue);
+        let consumers = ledger.conduct.of(queue);
         consumers.stranded_ms =
             consumers.stranded_ms.max(stranded.map_or(0, |since| at.saturating_sub(since)));
         // Had the client hung up, that would have counted as an answer.

@@ -15,7 +15,7 @@ use crate::{
     history::{Entry, Histories},
     ledger::{Ledger, Publish},
     nemesis::Nemesis,
-    outside::KEY_HEADER,
+    outside::key_of,
     plan::Plan,
 };
 
@@ -86,7 +86,7 @@ fn lines<'a>(plan: &Plan, ledger: &'a Ledger, topic: &'a str) -> Vec<Line<'a>> {
             let content =
                 contents.get_mut(&Attempt { body: print, sent: publish.sent }).and_then(VecDeque::pop_front);
             let Some(Content { headers, body }) = content else { continue };
-            let key = headers.get(KEY_HEADER).map(String::from_utf8_lossy);
+            let key = key_of(headers).map(String::from_utf8_lossy);
 
             // A retry is the same message. Without a key or a number, equal bodies may be meant.
             if (key.is_some() || is_numbered) && !listed.insert((print, key.clone())) {

@@ -95,6 +95,8 @@ struct Marks {
     sends: u32,
     answered: Option<u64>,
     defer: u64,
+    /// Its own time to live, ms.
+    lives: Option<u64>,
     /// The positions of the filters that it does not pass.
     rejected_by: Vec<usize>,
     /// The key that nodes have to recognise, and all that they may.
@@ -215,6 +217,20 @@ impl Attempts {
         }
         marks.rejected_by.extend((0..self.filters.len()).filter(|at| !self.filters[*at].1.fits(content)));
         attempt.body
+    }
+
+    /// Record that a message expires after this many ms.
+    pub fn note_expiration(&mut self, attempt: Attempt, ms: u64) {
+        let lives = &mut self.all.entry(attempt).or_default().lives;
+        *lives = Some(lives.map_or(ms, |other| other.min(ms)));
+    }
+
+    /// Whether a message has been older than its own time to live.
+    pub(crate) fn has_expired(&self, attempt: Attempt, now: u64) -> bool {
+        self.all
+            .get(&attempt)
+            .and_then(|marks| marks.lives)
+            .is_some_and(|ms| attempt.sent.saturating_add(ms) <= now)
     }
 
     pub(crate) fn answer(&mut self, bodies: &[u64], sent: u64, answered: u64) {

@@ -14,6 +14,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(65);
 pub struct Manner {
     /// Whether it comes from another process.
     pub is_outside: bool,
+    pub speaks_amqp: bool,
     /// The heartbeat interval that the client has asked for.
     pub heartbeat: Option<Duration>,
     /// Whether it asks for messages.

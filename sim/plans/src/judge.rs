@@ -6,6 +6,7 @@ mod copies;
 mod coverage;
 mod failures;
 mod jobs;
+mod keys;
 mod work;
 
 use std::time::Duration;
@@ -17,6 +18,7 @@ use crate::{
     figure::Figure,
     ledger::{Backlog, Delivered, Event, Ledger},
     loss::{self, Broadcast, Loss},
+    outside::Via,
     plan::Plan,
     report::{ChannelReport, Report, Series},
     story,
@@ -69,9 +71,11 @@ pub fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &str) -> 
     report.judge_copies(&run);
     report.events.sort_by_key(|event| event.at_ms);
     report.judge_conduct(&run);
-    let log = work::Log::parse(done);
+    let mut log = work::Log::parse(done);
+    log.resolve_keys(&run);
     report.judge_work(&run, &log);
     if plan.tests_program() {
+        report.note_unconfirmed(&run);
         report.judge_failures(&run);
         report.judge_coverage(&run, &log);
     }
@@ -124,6 +128,16 @@ impl Report {
         self.example.get_or_insert_with(|| story::of_job(run.ledger, queue, job));
     }
 
+    fn note_unconfirmed(&mut self, run: &Run<'_>) {
+        for (topic, messages) in &run.ledger.amqp.unconfirmed {
+            self.notes.push(format!(
+                "{topic}: {} published without confirms. Such a message may be lost unnoticed, and is not in \
+                 CHAOS_PUBLISHED_FILE: turn on publisher confirms",
+                counted(*messages, "message")
+            ));
+        }
+    }
+
     fn judge_figures(&mut self, plan: &Plan) {
         if self.published == 0 && self.channels.values().all(|channel| channel.published == 0) {
             let hint = if plan.is_simulated() {
@@ -172,7 +186,7 @@ impl Report {
             self.fail("lost", &format!("{queue}: {many} arrived without the header of their publish"));
         }
         let late = those(|it| it.finished.is_some_and(|(_, attempt)| attempt > 5));
-        if late > 0 {
+        if late > 0 && ledger.outside.consumed.get(queue) != Some(&Via::Amqp) {
             self.notes.push(format!(
                 "{queue}: {} finished after five attempts. By default, pynsq and go-nsq drop those unhandled",
                 counted(late, "message")

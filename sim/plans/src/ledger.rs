@@ -21,13 +21,14 @@ pub use crate::attempts::fingerprint;
 pub use crate::id::Id;
 use crate::{
     aliases::Aliases,
+    amqp_use::AmqpUse,
     attempts::Attempts,
     buffered::Buffered,
     conduct::{Conduct, OUTSIDER},
     evidence::{Evidence, News, Refusal},
     fault::{Fault, Kind},
     operations::{Operation, PolicyChange, REJOIN_MS, Subscription, Verb},
-    outside::{KEY_HEADER, Outside},
+    outside::{Outside, key_of},
     plan::{Plan, Producer, topic_of},
     uses::Uses,
 };
@@ -92,6 +93,7 @@ pub struct Ledger {
     pub uses: Uses,
     pub conduct: Conduct,
     pub outside: Outside,
+    pub amqp: AmqpUse,
     /// How many messages each of the plan's producers has taken up, by its name.
     pub produced: BTreeMap<String, usize>,
     pub(crate) events: Vec<Event>,
@@ -138,6 +140,8 @@ pub struct Delivered {
     pub(crate) repeated: bool,
     /// The time and the attempt at which a consumer first sent FIN, whether or not that reached the node.
     pub finished: Option<(u64, u16)>,
+    /// Whether an AMQP consumer has rejected it without a requeue. That takes it out of its queue.
+    pub(crate) is_discarded: bool,
     pub steps: Vec<Step>,
     /// Its idempotency key, if a consumer was shown one.
     pub key: Option<String>,
@@ -339,6 +343,12 @@ impl Ledger {
         }
     }
 
+    pub fn discard(&mut self, queue: &str, id: &Id, now: u64) {
+        self.note_setback(queue, id, Setback::Rejected(String::new()), now);
+        let id = self.aliases.first(queue, id);
+        self.channel(queue).entry(id).and_modify(|message| message.is_discarded = true);
+    }
+
     pub fn acknowledge(&mut self, topic: String, publish: Publish) {
         if let Some(attempts) = self.attempts.get_mut(&topic) {
             attempts.answer(&publish.bodies, publish.sent, publish.answered);
@@ -406,7 +416,7 @@ impl Ledger {
         if party.client == OUTSIDER {
             self.outside.begin_job(queue, id, print, is_first, now);
         }
-        if let Some(key) = message.headers.get(KEY_HEADER) {
+        if let Some(key) = key_of(message.headers) {
             self.note_key(queue, id, key);
         }
         if is_first_repeat && self.repeats.len() < LISTED_MAX {

@@ -61,6 +61,8 @@ pub enum Reason {
     Policy(String),
     #[display("it is ephemeral")]
     Ephemeral,
+    #[display("a consumer has asked for no acks, so a node finishes what it sends into a broken connection")]
+    AutoAck,
     #[display("it is not among the plan's [topics], and no client was seen to make it")]
     NotInPlan,
     #[display("the nodes were not asked what they still have")]
@@ -252,6 +254,9 @@ pub(crate) fn obstacle(plan: &Plan, ledger: &Ledger, queue: &str) -> Option<Reas
     if queue.contains("#ephemeral") {
         return Some(Reason::Ephemeral);
     }
+    if ledger.amqp.auto_acked.contains(queue) {
+        return Some(Reason::AutoAck);
+    }
     if queue.ends_with(DEAD_SUFFIX) {
         return Some(Reason::DeadLetters);
     }
@@ -329,7 +334,7 @@ fn debts<'a>(
 /// Excuse one debt for each message that was delivered and never finished.
 fn excuse_failures(debts: &mut [Debt<'_>], ledger: &Ledger, queue: &str) {
     let mut failed = BTreeMap::<u64, u64>::new();
-    for message in deliveries(ledger, queue).filter(|it| it.finished.is_none()) {
+    for message in deliveries(ledger, queue).filter(|it| it.finished.is_none() && !it.is_discarded) {
         *failed.entry(message.body).or_default() += 1;
     }
     for debt in debts.iter_mut().filter(|debt| debt.excuse.is_none()) {
@@ -340,10 +345,10 @@ fn excuse_failures(debts: &mut [Debt<'_>], ledger: &Ledger, queue: &str) {
     }
 }
 
-/// The body of each message that is finished or still stored, and how many more the nodes have without having listed them.
+/// The body of each message that is finished, discarded or still stored, and how many more the nodes have without having listed them.
 fn found(ledger: &Ledger, queue: &str) -> (Vec<u64>, u64) {
     // By id, so that a message counts once although it is both finished and still stored.
-    let finished = deliveries(ledger, queue).filter(|it| it.finished.is_some());
+    let finished = deliveries(ledger, queue).filter(|it| it.finished.is_some() || it.is_discarded);
     let mut found = BTreeSet::from_iter(finished.map(|it| (it.id, it.body)));
     let mut unlisted = 0;
     if let Some(Held { waiting, dead }) = ledger.held.get(queue) {

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use bruit_wire::nsq::Headers;
 use percent_encoding::percent_decode_str;
 
 use crate::{
@@ -17,6 +18,13 @@ use crate::{
 
 /// The header by which bruit's clients recognise a repeat.
 pub const KEY_HEADER: &str = "idempotency-key";
+/// The header under which a run records AMQP's property `message_id`.
+pub const MESSAGE_ID_HEADER: &str = "amqp.message-id";
+
+/// What a program recognises the repeats of a message by.
+pub fn key_of(headers: Headers<'_>) -> Option<&[u8]> {
+    headers.get(KEY_HEADER).or_else(|| headers.get(MESSAGE_ID_HEADER))
+}
 
 /// How long the program has to exit after SIGTERM, as in Kubernetes.
 pub const GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -113,6 +121,7 @@ pub enum Phase {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Via {
     Nsq,
+    Amqp,
     /// By `/pull`, by push, or from a standard queue of SQS.
     Http,
     /// From a FIFO queue, where a program may rely on a delete that was confirmed.
@@ -130,7 +139,7 @@ pub enum Redelivery {
 
 impl Redelivery {
     /// The delay for a message that has no lease to end. Left in flight, it could keep the next one from the program.
-    pub(crate) const fn delay(self) -> Duration {
+    pub const fn delay(self) -> Duration {
         match self {
             Self::AtOnce => Duration::ZERO,
             Self::AfterKill => UNTIL_KILLED,
@@ -211,6 +220,12 @@ impl Outside {
     pub fn note_lease(&mut self, queue: &str, receipt: &str) {
         self.note_delivery();
         self.leases.insert(receipt.to_owned(), queue.to_owned());
+    }
+
+    /// A message counts as acknowledged once it is sent, so there is no ack to lose.
+    pub fn note_auto_ack(&mut self, queue: &str) {
+        self.acked += 1;
+        self.acks_to_lose.remove(queue);
     }
 
     /// Follow `count` acks that travel together. If they are lost, return when their messages come again.

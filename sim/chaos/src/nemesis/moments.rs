@@ -45,7 +45,7 @@ impl Nemesis {
         let ledger = &mut *self.board.ledger.lock();
         let outside = &mut ledger.outside;
         let mut awaited = None;
-        // Over NSQ's protocol, the FIN is lost with its connection.
+        // Over NSQ's protocol and AMQP, the ack is lost with its connection.
         let over_http = outside.consumed.iter().filter(|(_, via)| **via == Via::Http);
         for (queue, _) in over_http.filter(|(queue, _)| fault.hits_consumers_of(queue)) {
             outside.acks_to_lose.entry(queue.clone()).or_insert(Redelivery::AtOnce);

@@ -35,7 +35,7 @@ impl FollowUps {
         if ledger.channels.is_empty() {
             return false;
         }
-        let is_empty = ledger.unfinished_follow_ups().next().is_none();
+        let is_empty = ledger.unfinished_follow_ups().next().is_none() && !ledger.has_letters_under_way();
         let before = std::mem::replace(&mut self.empty_after, is_empty.then_some(ledger.deliveries));
         if !is_empty {
             return true;

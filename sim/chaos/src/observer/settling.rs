@@ -86,6 +86,7 @@ impl Observer {
             backlogs.retain(|queue, _| !self.board.ledger.lock().uses.is_left(queue));
             backlogs.retain(|queue, _| !self.is_of_bindings(queue));
             if self.board.plan.tests_program() {
+                self.board.ledger.lock().excuse_amqp_queues(&self.board.plan, &mut backlogs);
                 for queue in with_deferred(&queues) {
                     scheduled.entry(queue).or_default();
                 }

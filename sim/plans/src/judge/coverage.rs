@@ -90,8 +90,9 @@ impl Report {
             .iter()
             .filter(|((topic, _), _)| has_check || log.published.contains_key(topic.as_str()));
         // One try without an `OK` may just have been under way when the program ended.
-        let has_failed =
-            publishes.any(|(_, it)| (it.oks == 0 && it.count > 1) || it.last > it.first + RETRIED_MS);
+        let has_failed = publishes
+            .any(|(_, it)| (it.oks == 0 && it.count > 1) || it.last > it.first + RETRIED_MS)
+            || (has_check && run.ledger.amqp.has_failed_publish);
         let why_not = if log.published.is_empty() && !has_check {
             "CHAOS_DONE_FILE has no record of publishes"
         } else {

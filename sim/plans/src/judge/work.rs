@@ -93,7 +93,7 @@ impl Report {
         let more = if others.is_empty() { "" } else { ". It has more such lines" };
         let finding = format!(
             "CHAOS_DONE_FILE has the line {:?}, which is not \"topic/channel ID\" of a delivered message, nor \
-             \"topic KEY\" of a publish that has reached a node over HTTP{more}",
+             \"topic KEY\" of a publish that has reached a node over HTTP or AMQP{more}",
             first.trim_end()
         );
         self.fail("work", &finding);

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_wire::nsq::{Headers, MessageView};
+use bruit_wire::nsq::{Content, Headers, MessageView};
 
 use crate::{
     ledger::{Id, Ledger, fingerprint},
+    outside::key_of,
     plan::topic_of,
 };
 
@@ -57,8 +58,19 @@ pub(crate) const fn is_made_up(id: &Id) -> bool {
 impl Ledger {
     /// Decide which message of a `topic/channel` is about to be recorded as [delivered](Self::delivered).
     pub fn identify(&mut self, queue: &str, body: &[u8], is_redelivered: bool, now: u64) -> Identity {
-        let print = fingerprint(body);
-        let id = self.repeated_id(queue, print, is_redelivered).unwrap_or_else(|| {
+        self.identify_by_key(queue, body.into(), is_redelivered, now)
+    }
+
+    /// The same for a consumer that sees headers. Equal bodies with different keys are different messages.
+    pub fn identify_by_key(
+        &mut self,
+        queue: &str,
+        content: Content<'_>,
+        is_redelivered: bool,
+        now: u64,
+    ) -> Identity {
+        let (print, key) = (fingerprint(content.body), key_of(content.headers).map(String::from_utf8_lossy));
+        let id = self.repeated_id(queue, (print, key.as_deref()), is_redelivered).unwrap_or_else(|| {
             self.nameless.count += 1;
             let mut id = [MARK; 16];
             id[1..].copy_from_slice(format!("{:015}", self.nameless.count).as_bytes());
@@ -67,6 +79,17 @@ impl Ledger {
             twins.unnamed.push(id);
             id
         });
+        self.identify_as(queue, (id, print), is_redelivered, now)
+    }
+
+    /// The same for a delivery whose id is known, given with the fingerprint of its body.
+    pub fn identify_as(
+        &mut self,
+        queue: &str,
+        (id, print): (Id, u64),
+        is_redelivered: bool,
+        now: u64,
+    ) -> Identity {
         self.twins(queue, print).returned.retain(|other| *other != id);
 
         let earlier = self.message(queue, &id).map_or(u16::from(is_redelivered), |it| it.attempts);
@@ -96,19 +119,29 @@ impl Ledger {
         }
     }
 
-    fn repeated_id(&mut self, queue: &str, body: u64, is_redelivered: bool) -> Option<Id> {
+    fn repeated_id(
+        &mut self,
+        queue: &str,
+        (body, key): (u64, Option<&str>),
+        is_redelivered: bool,
+    ) -> Option<Id> {
         // Only an audit has bodies that differ, and asks whether the flag is right.
         if !is_redelivered && self.evidence.is_none() {
             return None;
         }
-        let is_open =
-            |ledger: &Self, id: &Id| ledger.message(queue, id).is_some_and(|it| it.finished.is_none());
-        let returned = self.twins(queue, body).returned.clone();
-        if let Some(id) = returned.into_iter().find(|id| is_redelivered && is_open(self, id)) {
+        let (returned, known) = (self.twins(queue, body).returned.clone(), self.known(queue, body));
+        let with_key = |id: &Id| {
+            self.message(queue, id)
+                .filter(|it| key.zip(it.key.as_deref()).is_none_or(|(one, other)| one == other))
+        };
+        let open = |id: &Id| with_key(id).filter(|it| it.finished.is_none() && !it.is_discarded);
+        if let Some(id) = returned.into_iter().find(|id| is_redelivered && open(id).is_some()) {
             return Some(id);
         }
-        let known = self.known(queue, body);
-        let same = known.iter().find(|id| is_open(self, id)).or(known.last()).copied();
+        // Several may come again while a connection that has not noticed its end still holds them.
+        let longest_held =
+            known.iter().filter_map(open).min_by_key(|it| it.steps.last().map(|step| step.place));
+        let same = longest_held.or_else(|| known.iter().rev().find_map(with_key)).map(|it| it.id);
         same.filter(|_| self.are_all(queue, body, known.len()))
     }
 

@@ -5,7 +5,11 @@
 
 use bruit_policy::{Policy, is_route};
 
-use crate::{attempts::Attempts, ledger::Ledger, plan::Plan};
+use crate::{
+    attempts::Attempts,
+    ledger::Ledger,
+    plan::{Plan, topic_of},
+};
 
 /// How many messages a policy `max-depth` allows.
 pub(crate) fn limit_of(policy: &Policy) -> u64 {
@@ -21,7 +25,8 @@ pub(crate) fn may_reach(plan: &Plan, ledger: &Ledger, topic: &str, limit: u64) -
         key => key.strip_prefix("route:") == Some(topic),
     };
     let sent = ledger.attempts.get(topic).and_then(Attempts::count);
-    sent.is_none_or(|sent| sent >= limit) || ledger.all_policies(plan).any(feeds_topic)
+    let may_get_letters = ledger.amqp.dead_lettering.iter().any(|queue| topic_of(queue) != topic);
+    may_get_letters || sent.is_none_or(|sent| sent >= limit) || ledger.all_policies(plan).any(feeds_topic)
 }
 
 /// Whether a full channel can have refused a publish to `topic`, or to any if that is not known.

@@ -38,6 +38,7 @@ const NEVER: u64 = u64::MAX;
 
 /// What has been promised of one channel so far.
 pub(crate) struct Terms<'a> {
+    now: u64,
     /// When its last removal was answered, if it had one.
     removed: Option<u64>,
     /// Until when the policy `unused` may last have deleted it.
@@ -84,6 +85,7 @@ impl<'a> Terms<'a> {
         let deletes_topic =
             |it: &&Operation| it.verb == Verb::Delete && it.channel.is_none() && it.missing.is_empty();
         Self {
+            now,
             removed,
             unused: both
                 .iter()
@@ -146,6 +148,7 @@ impl<'a> Terms<'a> {
         first_excuse! {
             self.filters.iter().any(|it| attempt.sent <= it.until && self.rejects(it, attempt)) => Filtered,
             Some(due) <= self.expired => Expired,
+            self.attempts.is_some_and(|all| all.has_expired(attempt, self.now)) => Expired,
             Some(due) <= self.expired_out_of_reach => ExpiredOutOfReach,
             Some(attempt.sent) <= self.unused => Unused,
         }

@@ -119,6 +119,7 @@ pub(super) async fn run(
         }
         nemesis.prepare().await?;
         say(&format!("NSQD_TCP_ADDRESS={} NSQLOOKUPD_HTTP_ADDRESS={}", ports[0].tcp, ports[0].http));
+        say(&format!("AMQP_URL={}", command::amqp_url(ports[0].tcp)));
         match nemesis.serve_viewers().await {
             Ok(address) => say(&super::map_at(address)),
             Err(error) => say(&format!("there is no map of this run: {error}")),

@@ -45,8 +45,15 @@ pub(super) fn with_addresses(words: &[OsString], nodes: &[Ports]) -> Option<Comm
         ("BRUIT_NODE", http.to_string()),
         ("BRUIT_NODES", all(|node| node.http)),
         ("AWS_ENDPOINT_URL_SQS", format!("http://{http}")),
+        ("AMQP_URL", amqp_url(*tcp)),
+        ("AMQP_URLS", Vec::from_iter(nodes.iter().map(|it| amqp_url(it.tcp))).join(",")),
     ]);
     Some(command)
+}
+
+/// It has no path, since some clients take a lone `/` for a virtual host with an empty name.
+pub(super) fn amqp_url(tcp: SocketAddr) -> String {
+    format!("amqp://{tcp}")
 }
 
 /// The exit code as a shell reports it.

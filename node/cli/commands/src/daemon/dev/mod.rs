@@ -44,7 +44,7 @@ pub(crate) struct DevArgs {
     /// TCP port of the first node; its HTTP port and those of the other nodes follow
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     port: Option<u16>,
-    /// Run this against the nodes, and exit with its code. It finds them in BRUIT_NODE, NSQD_TCP_ADDRESS and more: bruit help chaos
+    /// Run this against the nodes, and exit with its code. It finds them in BRUIT_NODE, AMQP_URL, NSQD_TCP_ADDRESS and more: bruit help chaos
     #[arg(last = true)]
     command: Vec<OsString>,
     #[command(flatten)]
@@ -146,6 +146,7 @@ fn ideas(nodes: &[Ready]) -> anyhow::Result<String> {
     let (Some(first), Some(last)) = (nodes.first(), nodes.last()) else {
         return Err(nothing_there());
     };
+    let amqp = command::amqp_url(first.tcp_address);
     let [first, http] = [first, last].map(|node| node.http_address.ok_or_else(nothing_there));
     let (first, http, topic) = (first?, http?, demonstration::TOPIC);
     Ok(format!(
@@ -155,7 +156,7 @@ fn ideas(nodes: &[Ready]) -> anyhow::Result<String> {
         \x20 bruit lookup {topic} --node {http}\n\
         \x20 bruit tail {topic} -n 5 --node {http}\n\
         \x20 curl 'http://{http}/lookup?topic={topic}'\n\
-         or give {http} to any NSQ consumer as its lookupd address. Ctrl-C ends the mesh.\n{}\n",
+         or give {http} to any NSQ consumer as its lookupd address, or {amqp} to any AMQP client. Ctrl-C ends the mesh.\n{}\n",
         map_at(first)
     ))
 }
