@@ -9,12 +9,13 @@
 
 mod binding;
 mod bindings;
+pub(crate) mod dead_letters;
 mod escape;
 mod record;
 
-use bruit_wire::amqp::{CHANNEL, DEFAULT_VHOST};
+use bruit_wire::amqp::{CHANNEL, DEFAULT_VHOST, Kind, is_exclusive};
 
-use crate::Policies;
+use crate::{Policies, Policy, Route, When, carried::AMQP_PREFIX, is_route};
 
 pub(crate) use self::binding::BOUND;
 pub use self::{binding::Binding, bindings::Bindings, record::Record};
@@ -36,6 +37,24 @@ pub fn is_part(key: &str, first: &str) -> bool {
     key.strip_prefix(first).is_some_and(|end| end.is_empty() || end.strip_prefix('-').is_some_and(is_number))
 }
 
+/// What to call a topic that has this [full name](Record::full_name). Other topics may have the same name, but not the same kind.
+pub fn label(topic: &str, name: &str) -> String {
+    match Kind::of(topic) {
+        Some(Kind::Exchange) => format!("{name} (exchange)"),
+        Some(Kind::AutoDeleteQueue) => format!("{name} (auto-delete)"),
+        _ if is_exclusive(topic) => format!("{name} (exclusive)"),
+        Some(Kind::Queue) | None => name.to_owned(),
+    }
+}
+
+impl Policy {
+    /// Whether it is a binding, or another of AMQP's declarations.
+    pub fn is_of_amqp(&self) -> bool {
+        let is_binding = || Route::of(self).is_ok_and(|route| matches!(route.when, When::Bound(_)));
+        self.key.starts_with(AMQP_PREFIX) || (is_route(&self.key) && is_binding())
+    }
+}
+
 impl Record {
     /// The virtual host of a queue or an exchange.
     pub fn vhost(&self) -> &str {
@@ -53,6 +72,11 @@ impl Record {
 }
 
 impl Policies {
+    /// Whether AMQP has declared any queue or exchange.
+    pub const fn have_amqp(&self) -> bool {
+        self.index.amqp > 0
+    }
+
     /// The [full name](Record::full_name) of the queue or exchange that a topic is. It may have any characters.
     pub fn amqp_name(&self, topic: &str) -> Option<String> {
         self.index.naming(topic).iter().find(|(it, _)| it.key == QUEUE || it.key == EXCHANGE)?;

@@ -13,7 +13,7 @@ const KEYS: [&str; 5] = [SQS_HOME, "sqs-echoed", SQS_NAME, "sqs-options", SQS_RE
 /// Begins the keys that hold a queue's tags.
 const TAG_PREFIX: &str = "sqs-tag-";
 /// Begins the keys of AMQP's declarations.
-const AMQP_PREFIX: &str = "amqp-";
+pub(super) const AMQP_PREFIX: &str = "amqp-";
 /// A queue of AMQP has this key if its dead letters go to an exchange.
 pub const AMQP_DEAD_LETTERS: &str = "amqp-dead-letters";
 

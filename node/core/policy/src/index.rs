@@ -10,6 +10,7 @@ use bruit_wire::SharedMap;
 
 use super::{
     ARRANGEMENTS, COPIES_MAX, Policy, Value,
+    amqp::{self, dead_letters},
     carried::{SQS_REDRIVE, queue_of},
     is_route,
     routes::Table,
@@ -37,6 +38,8 @@ pub(super) struct Index {
     /// The same for the policies of these names, unless they are off.
     pub(super) unclaimed: isize,
     pub(super) unused: isize,
+    /// How many queues and exchanges AMQP has declared.
+    pub(super) amqp: isize,
     /// The pattern and the limit of each quota.
     pub(super) quotas: Arc<Vec<(String, u64)>>,
     /// How many policies move dead letters, by the name of the target and the pattern of the source.
@@ -113,16 +116,20 @@ impl Index {
     }
 
     fn count(&mut self, entries: &[Entry], step: isize) {
+        if let Some((pattern, target)) = dead_letters::target_among(entries) {
+            self.count_move(target.as_str(), pattern, step);
+        }
         for (policy, value) in entries {
             match value {
                 Value::Copies(Some(copies)) => self.copies[*copies] += step,
                 Value::Expire(..) | Value::MaxDepth(..) => self.bounds += step,
                 Value::Unclaimed(Some(_)) => self.unclaimed += step,
                 Value::Unused(Some(_)) => self.unused += step,
-                Value::DeadTo(target) => self.count_move(target.as_str(), policy, step),
+                Value::DeadTo(target) => self.count_move(target.as_str(), &policy.pattern, step),
                 Value::Carried if policy.key == SQS_REDRIVE => {
-                    self.count_move(queue_of(&policy.value), policy, step)
+                    self.count_move(queue_of(&policy.value), &policy.pattern, step)
                 }
+                Value::Carried if [amqp::QUEUE, amqp::EXCHANGE].contains(&&*policy.key) => self.amqp += step,
                 Value::Quota(limit) => {
                     let quotas = Arc::make_mut(&mut self.quotas);
                     let quota = (policy.pattern.clone(), *limit);
@@ -136,8 +143,8 @@ impl Index {
         }
     }
 
-    fn count_move(&mut self, target: &str, policy: &Policy, step: isize) {
-        let key = (target.into(), policy.pattern.as_str().into());
+    fn count_move(&mut self, target: &str, pattern: &str, step: isize) {
+        let key = (target.into(), pattern.into());
         let count = self.moves.get(&key).unwrap_or(&0) + step;
         self.moves.set(key, (count > 0).then_some(count));
     }

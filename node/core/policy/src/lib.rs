@@ -30,7 +30,10 @@ mod trial;
 mod unattended;
 mod written;
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{
+    cmp::Reverse,
+    sync::{Arc, OnceLock},
+};
 
 use bruit_journal::{matches, replay::DEAD_SUFFIX};
 use bruit_wire::SharedMap;
@@ -119,6 +122,8 @@ pub struct Policies {
     /// The topics of which the mesh has a channel that [implies a home](Self::orders_any).
     ordered: SharedMap<Arc<str>, ()>,
     home_rule: Arc<HomeRule>,
+    /// Made when it is first asked for.
+    dead_letter_exchanges: OnceLock<amqp::dead_letters::Upstream>,
 }
 
 impl Policy {

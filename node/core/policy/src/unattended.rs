@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bruit_wire::amqp::Kind;
+
 use super::{
     Policies, TIME_MAX, Value,
     carried::{SQS_NAME, SQS_REDRIVE, queue_of},
@@ -26,9 +28,11 @@ impl Policies {
         self.index.unused > 0
     }
 
-    /// How long messages wait for the first channel of a topic, in ms.
+    /// How long messages wait for the first channel of a topic, in ms. What an exchange has is kept for late bindings instead.
     pub fn unclaimed(&self, topic: &str) -> Option<u64> {
-        self.decided(topic, None, |it| if let Value::Unclaimed(limit) = it { Some(*limit) } else { None })?
+        let limit = self
+            .decided(topic, None, |it| if let Value::Unclaimed(limit) = it { Some(*limit) } else { None });
+        limit?.filter(|_| Kind::of(topic) != Some(Kind::Exchange))
     }
 
     /// Whether any topic may have that limit.
@@ -44,9 +48,11 @@ impl Policies {
         deciding.is_some_and(|policy| named_topic(&policy.pattern).is_none())
     }
 
-    /// The patterns of the channels whose dead letters may move to a topic, by `dead-to` or by SQS's redrive policy.
+    /// The patterns of the channels whose dead letters may move to a topic, by `dead-to`, by SQS's redrive policy or by
+    /// AMQP's dead-letter exchange.
     pub fn dead_letter_sources<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = &'a str> {
-        [Some(topic), self.long_name(topic)].into_iter().flatten().flat_map(|name| {
+        let exchanges = self.dead_letter_exchanges(topic).iter().map(|it| it.as_str());
+        [topic].into_iter().chain(self.long_name(topic)).chain(exchanges).flat_map(|name| {
             let moves = self.index.moves.starting_at(&(name.into(), "".into())).map(|(key, _)| key);
             moves.take_while(move |(target, _)| **target == *name).map(|(_, pattern)| &**pattern)
         })
@@ -57,6 +63,7 @@ impl Policies {
         let redriven = || self.text(source, channel, SQS_REDRIVE).map(queue_of);
         let target = self.dead_to(source, channel).map(|it| it.as_str()).or_else(redriven);
         target.is_some_and(|target| target == topic || Some(target) == self.long_name(topic))
+            || self.publishes_dead_letters((source, channel), topic)
     }
 
     fn long_name(&self, topic: &str) -> Option<&str> {

@@ -11,7 +11,7 @@ use super::{
     POLICY_MAX,
     escape::{pair, read_pair},
 };
-use crate::{Policies, Policy, named_topic};
+use crate::{Policies, Policy, index::Entry, named_topic};
 
 /// The value for a record without fields, since a policy cannot be empty.
 const EMPTY: &str = "&";
@@ -58,6 +58,12 @@ impl Record {
         Self::parse(&text).filter(|_| mark_of(&text) == mark)
     }
 
+    pub(super) fn among(named: &[Entry], pattern: &str, key: &str) -> Option<Self> {
+        Self::read(key, |key| {
+            named.iter().find(|(it, _)| it.key == key && it.pattern == pattern).map(|(it, _)| &*it.value)
+        })
+    }
+
     fn parse(text: &str) -> Option<Self> {
         text.split('&').filter(|it| !it.is_empty()).map(read_pair).collect::<Option<_>>().map(Self)
     }
@@ -76,9 +82,7 @@ impl Policies {
     /// The record under exactly this pattern. One with a `*` has none.
     pub fn amqp_record(&self, pattern: &str, key: &str) -> Option<Record> {
         let named = self.index.naming(named_topic(pattern).filter(|_| !pattern.contains('*'))?);
-        Record::read(key, |key| {
-            named.iter().find(|(it, _)| it.key == key && it.pattern == pattern).map(|(it, _)| &*it.value)
-        })
+        Record::among(named, pattern, key)
     }
 }
 
