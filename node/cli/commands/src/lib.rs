@@ -9,6 +9,7 @@
 #[macro_use]
 extern crate bruit_tools;
 
+mod amqp_names;
 mod argv;
 mod classic;
 mod daemon;
@@ -25,10 +26,10 @@ use bruit_log as log;
 use bruit_settings as settings;
 use bruit_settings::text;
 use bruit_tools::{client, operate, system, terminal, tools, version};
-use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
 
 use self::{
-    client::{Access, AccessArgs, node, reload},
+    client::{Access, AccessArgs, amqp_names::AmqpName, node, reload},
     daemon::{config, dev, nsqadmin, serve, sidecar, simulate},
     offline::{backup, journal},
     operate::{
@@ -199,7 +200,7 @@ fn asks_nodes(command: &clap::Command) -> bool {
 pub fn main(argv: Vec<OsString>, commit: Option<&'static str>, seconds: Option<&'static str>) -> ExitCode {
     version::built_from(commit, seconds);
     let argv = classic::without_entry_point(argv);
-    let mut command = classic::name_usage(overview::grouped(command_line()), &argv);
+    let command = classic::name_usage(overview::grouped(command_line()), &argv);
     if let Some(refusal) = classic::refusal(&argv).or_else(|| argv::refusal(&argv)) {
         remark!("bruit: {refusal}");
         return ExitCode::from(USAGE);
@@ -209,7 +210,26 @@ pub fn main(argv: Vec<OsString>, commit: Option<&'static str>, seconds: Option<&
         say!("{version}");
         return ExitCode::SUCCESS;
     }
-    let argv = argv::rewrite(argv.into_iter(), &command);
+    let mut outcome = attempt(&argv, command);
+    let fails_for_name = |error: &anyhow::Error| {
+        error.is::<AmqpName>()
+            || error.downcast_ref().is_some_and(|it: &clap::Error| it.kind() == ErrorKind::ValueValidation)
+    };
+    if outcome.as_ref().is_err_and(fails_for_name) {
+        outcome = match amqp_names::replaced(&argv, command_line()) {
+            Ok(Some(argv)) => attempt(&argv, command_line()),
+            Ok(None) => outcome,
+            Err(error) => Err(error),
+        };
+    }
+    let code = outcome.unwrap_or_else(report);
+    log::flush();
+    code
+}
+
+/// Parse a command line, and run it.
+fn attempt(argv: &[OsString], mut command: clap::Command) -> anyhow::Result<ExitCode> {
+    let argv = argv::rewrite(argv.iter().cloned(), &command);
     if argv.get(1).is_some_and(|first| first == "-h") {
         command = overview::short(command);
     }
@@ -220,24 +240,26 @@ pub fn main(argv: Vec<OsString>, commit: Option<&'static str>, seconds: Option<&
     });
     // It takes more than a megabyte, which a node would keep for as long as it runs.
     drop(command);
-    let outcome = match parsed {
-        Ok((cli, asks)) => start(cli, asks),
-        Err(mut error) => {
-            overview::point_to_command(&mut error);
-            // Help goes to standard output with code 0, a mistake to standard error with code 2. If printing
-            // fails, there is no way left to report it.
-            let _ = error.print();
-            return u8::try_from(error.exit_code()).map_or(ExitCode::from(USAGE), ExitCode::from);
-        }
-    };
-    let code = outcome.or_else(|error| error.downcast().map(|Stop(code)| code)).unwrap_or_else(|error| {
-        for line in format!("{error:#}").lines() {
-            log::complain(line);
-        }
-        ExitCode::from(if error.is::<settings::SettingsError>() { USAGE } else { FAILED })
-    });
-    log::flush();
-    code
+    let (cli, asks) = parsed?;
+    start(cli, asks)
+}
+
+/// Say why a command has failed, unless it has done so, and return its exit code.
+fn report(mut error: anyhow::Error) -> ExitCode {
+    if let Some(error) = error.downcast_mut::<clap::Error>() {
+        overview::point_to_command(error);
+        // Help goes to standard output with code 0, a mistake to standard error with code 2. If printing
+        // fails, there is no way left to report it.
+        let _ = error.print();
+        return u8::try_from(error.exit_code()).map_or(ExitCode::from(USAGE), ExitCode::from);
+    }
+    if let Some(Stop(code)) = error.downcast_ref() {
+        return *code;
+    }
+    for line in format!("{error:#}").lines() {
+        log::complain(line);
+    }
+    ExitCode::from(if error.is::<settings::SettingsError>() { USAGE } else { FAILED })
 }
 
 /// Run a command. `asks` tells whether it is a client of nodes.

@@ -68,6 +68,10 @@ impl AccessArgs {
     /// # Errors
     /// A sentence that says what to do, if a token is named but unusable.
     pub fn choose(self) -> anyhow::Result<()> {
+        // A command may be run a second time, and its token may have come from a pipe.
+        if CHOSEN.get().is_some() {
+            return Ok(());
+        }
         let named = |flag, path: Option<PathBuf>| path.map(|path| FlagFile { flag, path });
         let cert = named("tls-cert-file", self.tls_cert_file);
         let access = Access {

@@ -3,6 +3,7 @@
 //! An [`Introduction`] opens a connection in NSQ's protocol, and [`http`] asks nodes over HTTP.
 
 mod access;
+pub mod amqp_names;
 pub(crate) mod buffer;
 pub(crate) mod copies;
 pub(crate) mod headers;

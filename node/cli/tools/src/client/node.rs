@@ -11,7 +11,7 @@ use anyhow::{anyhow, bail};
 use bruit_client::nodes::node_address as address;
 use bruit_fetch::HttpServer;
 use bruit_wire::Endpoint;
-use clap::Args;
+use clap::{ArgMatches, Args};
 use parking_lot::Mutex;
 
 use super::{
@@ -41,6 +41,11 @@ pub(crate) struct NodeArgs {
 }
 
 impl NodeArgs {
+    /// Those of any command.
+    pub(super) fn among(arguments: &ArgMatches) -> Self {
+        Self { node: arguments.try_get_one("node").ok().flatten().cloned() }
+    }
+
     fn named(&self) -> Option<&HttpServer> {
         self.node.as_ref().or_else(|| NAMED.get())
     }

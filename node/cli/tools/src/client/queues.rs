@@ -81,6 +81,7 @@ pub(crate) async fn known<T>(http: &Http, queue: &QueueName, found: Option<T>) -
     }
     // Without an answer there are no suggestions, but the name is still unknown.
     let queues = all(http).await.unwrap_or_default();
+    queues.check_name(queue, false)?;
     Err(stop(
         NOT_FOUND,
         queues.unknown(queue.topic.as_str(), queue.channel.as_ref().map(ChannelName::as_str)),
@@ -173,7 +174,7 @@ impl Queues {
         exit_code(&self.missing)
     }
 
-    fn known_topics(&self) -> impl Iterator<Item = &TopicRow> {
+    pub(super) fn known_topics(&self) -> impl Iterator<Item = &TopicRow> {
         self.topics.iter().chain(self.missing.iter().flat_map(|missing| &missing.topics))
     }
 
@@ -202,7 +203,11 @@ impl Queues {
 
     /// Suggest topics for a name that the mesh does not know, as the end of a sentence.
     pub(crate) fn similar_topics(&self, topic: &str) -> String {
-        suggestion(topic, self.known_topics().map(|known| known.topic.as_str()))
+        if let Some(exchange) = self.known_topics().find(|known| known.amqp_name.as_deref() == Some(topic)) {
+            return format!("; did you mean '{}'?", table::printable(&exchange.label()));
+        }
+        let labels = Vec::from_iter(self.known_topics().map(TopicRow::label));
+        suggestion(topic, labels.iter().map(|label| &**label))
     }
 }
 

@@ -231,6 +231,9 @@ fn json(queues: &Queues) -> Value {
         if let Some(row) = document.get_mut(&format!("{}/{}", topic.topic, channel.channel)) {
             row["why"] = json!(channel.died);
             row["dead_ms"] = json!(channel.dead_ms);
+            if let Some(name) = &topic.amqp_name {
+                row["amqp_name"] = json!(name);
+            }
         }
     }
     document.into()
@@ -244,7 +247,7 @@ fn shown(queues: &Queues) -> String {
     for (topic, channel) in queues.channels() {
         let why: Vec<&str> = channel.died.iter().map(String::as_str).collect();
         table.row([
-            format!("{}/{}", topic.topic, channel.channel),
+            format!("{}/{}", topic.label(), channel.channel),
             grouped(channel.unfinished() as f64),
             channel.dead_ms.map(age).unwrap_or_default(),
             why.join(", "),

@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow, bail};
 use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_fetch::escaped;
 use bruit_policy::{ARRANGEMENTS, Policy, SQS_HOME, is_route};
-use bruit_wire::{ChannelName, TopicName, mistake::Mistake};
+use bruit_wire::{ChannelName, TopicName, amqp, mistake::Mistake};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +43,7 @@ const FORCE: &str = "&force=true";
 /// Arguments of `bruit export`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Messages are not part of it, nor are #ephemeral queues and dead letters. `bruit import` reads it."
+    after_help = "Messages are not part of it, nor are #ephemeral or exclusive queues, and dead letters. `bruit import` reads it."
 )]
 pub struct ExportArgs {
     /// Add the nodes, their settings and their load, as a plan for `bruit simulate`
@@ -206,7 +206,8 @@ fn deletions(steps: &[Step]) -> Option<String> {
 async fn current(http: &Http) -> anyhow::Result<(Definitions, Queues)> {
     let queues = queues::all(http).await?;
     let mut definitions = Definitions::default();
-    let is_lasting = |name: &str| !name.ends_with("#ephemeral");
+    // An exclusive queue and the route to its node end with a connection.
+    let is_lasting = |name: &str| !name.ends_with("#ephemeral") && amqp::node_of(name).is_none();
     for topic in queues.topics.iter().filter(|topic| is_lasting(&topic.topic)) {
         let known = definitions.topics.entry(topic.topic.clone()).or_default();
         known.paused = topic.paused;
@@ -221,6 +222,9 @@ async fn current(http: &Http) -> anyhow::Result<(Definitions, Queues)> {
         }
     }
     for (pattern, key, value) in policy::shared(http).await? {
+        if is_route(&key) && key.split(':').nth(1).and_then(amqp::node_of).is_some() {
+            continue;
+        }
         definitions.policies.entry(pattern).or_default().insert(key, Text::Text(value));
     }
     Ok((definitions, queues))

@@ -203,8 +203,8 @@ fn notes(mesh: &Snapshot) -> String {
     for topic in &mesh.topics {
         for row in topic.channels.iter().filter(|row| row.trouble.is_none()) {
             if let Some(explanation) = row.explanation() {
-                text +=
-                    &(printable(&format!("Note on {} / {}: {explanation}", topic.topic, row.channel)) + "\n");
+                text += &(printable(&format!("Note on {} / {}: {explanation}", topic.label(), row.channel))
+                    + "\n");
             }
         }
     }
@@ -259,7 +259,7 @@ fn screen(mesh: &Snapshot) -> String {
     busiest.sort_by(|one, other| other.published_per_s.total_cmp(&one.published_per_s));
     let mut topics = Table::new(&["TOPIC", "IN/S", "WAITING"]);
     for topic in busiest.iter().take(ROWS_MAX) {
-        let name = format!("{}{}", topic.topic, if topic.paused { " (paused)" } else { "" });
+        let name = format!("{}{}", topic.label(), if topic.paused { " (paused)" } else { "" });
         let dead =
             topic.channels.iter().filter(|it| is_dead_letter_channel(&it.channel)).map(|it| it.depth).sum();
         topics.row([name, rate(topic.published_per_s), count(topic.waiting.saturating_sub(dead))]);
@@ -271,7 +271,7 @@ fn screen(mesh: &Snapshot) -> String {
     for (topic, channel) in deepest.iter().take(ROWS_MAX) {
         let paused = if channel.paused { " (paused)" } else { "" };
         waiting.row([
-            format!("{}/{}{paused}", topic.topic, channel.channel),
+            format!("{}/{}{paused}", topic.label(), channel.channel),
             count(channel.depth),
             channel.oldest_ms.map(span).unwrap_or_default(),
             count(channel.in_flight),

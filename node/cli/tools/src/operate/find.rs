@@ -11,13 +11,17 @@ use bruit_queues::messages::{
     selection::{Selection, is_ambiguous, may_be_in_body},
     target::Gone,
 };
-use bruit_wire::human::{counted, grouped};
+use bruit_wire::{
+    TopicName,
+    human::{counted, grouped},
+};
 use clap::Args;
 use jiff::tz::TimeZone;
 
 use super::history::{SelectorArgs, moment, search::second};
 use crate::{
     client::{
+        amqp_names::AmqpName,
         http::{self, Http},
         queue_name::QueueName,
         queues,
@@ -72,18 +76,20 @@ pub async fn run(args: &FindArgs) -> anyhow::Result<ExitCode> {
         Some(text) => format!("{}&q={}", args.selector.read()?.query(), escaped(text)),
         None => selection.query(),
     };
-    let mut found = search(&http, args, &query).await?;
+    let mut pattern = args.pattern.clone();
+    let mut found = search_by_any_name(&http, &mut pattern, args.count, &query).await?;
 
     let as_text = text.filter(|_| found.messages.is_empty() && ambiguous.is_none());
     if let Some(text) = as_text {
         let by_text = Selection { contains: Some(text.trim().to_owned()), ..args.selector.read()? };
-        let before = std::mem::replace(&mut found, search(&http, args, &by_text.query()).await?);
+        let before =
+            std::mem::replace(&mut found, search(&http, &pattern, args.count, &by_text.query()).await?);
         found.missing.retain(|it| before.missing.iter().all(|known| known.at.node != it.at.node));
         found.missing.extend(before.missing);
     }
 
     args.show.print(&serde_json::to_value(&found)?, |is_wide| {
-        Vec::from_iter(found.messages.iter().map(|story| told(story, is_wide))).join("\n")
+        Vec::from_iter(found.messages.iter().map(|story| told(story, &found, is_wide))).join("\n")
     })?;
     tell_reach(&found, &selection, as_text.or(ambiguous).is_some());
     Ok(if found.messages.is_empty() && found.missing.is_empty() {
@@ -93,24 +99,43 @@ pub async fn run(args: &FindArgs) -> anyhow::Result<ExitCode> {
     })
 }
 
+/// [`search`], and again in its topic if the pattern turns out to be the name of one of AMQP's queues.
+async fn search_by_any_name(
+    http: &Http,
+    pattern: &mut String,
+    count: u8,
+    query: &str,
+) -> anyhow::Result<Found> {
+    if TopicName::new(&pattern.replace('*', "x")).is_err()
+        && let Some(queue) = queues::all(http).await.unwrap_or_default().resolve(pattern, false)?
+    {
+        *pattern = queue.topic.to_string();
+    }
+    let AmqpName(queue) = match search(http, pattern, count, query).await {
+        Ok(found) => return Ok(found),
+        Err(error) => error.downcast()?,
+    };
+    *pattern = queue.topic.to_string();
+    search(http, pattern, count, query).await
+}
+
 /// Ask for one part after the other, until the search ends or has enough.
-async fn search(http: &Http, args: &FindArgs, query: &str) -> anyhow::Result<Found> {
-    let target = format!("/messages/find?pattern={}&n={}{query}", escaped(&args.pattern), args.count);
+async fn search(http: &Http, pattern: &str, count: u8, query: &str) -> anyhow::Result<Found> {
+    let target = format!("/messages/find?pattern={}&n={count}{query}", escaped(pattern));
     let (mut all, mut after) = (Found::default(), String::new());
     let shows_progress = io::stderr().is_terminal();
     loop {
         let Some(part) = http.json_if_known(&format!("{target}&after={after}")).await? else {
-            return match args.pattern.parse() {
+            return match pattern.parse() {
                 Ok(topic) => queues::known(http, &QueueName::new(&topic, None), None).await,
-                Err(_) => {
-                    Err(stop(NOT_FOUND, format!("no topic that you may consume matches {}", args.pattern)))
-                }
+                Err(_) => Err(stop(NOT_FOUND, format!("no topic that you may consume matches {pattern}"))),
             };
         };
         let part: Found = http::read(&part, "tells what it has found")?;
         all.messages.extend(part.messages);
+        all.amqp_labels.extend(part.amqp_labels);
         all.messages.sort_by_key(|story| story.timestamp);
-        let surplus = all.messages.drain(..all.messages.len().saturating_sub(args.count.into())).len();
+        let surplus = all.messages.drain(..all.messages.len().saturating_sub(count.into())).len();
         (all.more, all.searched) = (part.more || surplus > 0, all.searched + part.searched);
         all.note_reach(part.oldest_ms, part.gone);
         all.missing.retain(|known| part.missing.iter().all(|new| new.at.node != known.at.node));
@@ -173,13 +198,14 @@ fn tell_reach(found: &Found, selection: &Selection, is_text_too: bool) {
 }
 
 /// A message in some lines, and a line for each of its channels.
-fn told(story: &Story, is_wide: bool) -> String {
+fn told(story: &Story, found: &Found, is_wide: bool) -> String {
     let cut = |text: &str| {
         let text = printable(&text.replace('\n', " "));
         let end = text.char_indices().nth(SHOWN).filter(|_| !is_wide);
         end.map_or_else(|| text.clone(), |(end, _)| format!("{}...", &text[..end]))
     };
     let Story { topic, id, owner, .. } = story;
+    let topic = found.amqp_labels.get(topic).unwrap_or(topic);
     let stored = Vec::from_iter(story.stored.iter().map(ToString::to_string)).join(", ");
     let time = moment(story.timestamp.into(), "%F %T%.3f");
     let mut lines =

@@ -6,6 +6,7 @@ use anyhow::{Context, bail};
 use bruit_fetch::{escaped, message_headers};
 use bruit_policy::AND;
 use bruit_rest::http::{Explained, ReachedRow, RouteRow, Routes};
+use bruit_watch::watch::labels::Labels;
 use bruit_wire::TopicName;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -13,7 +14,9 @@ use http::Request;
 
 use super::policy::{author, reach};
 use crate::{
-    client::{headers::header_block, http::read, node::NodeArgs, show::ShowArgs},
+    client::{
+        headers::header_block, http::read, node::NodeArgs, queue_name::QueueName, queues, show::ShowArgs,
+    },
     terminal::{
         exit::{NOT_FOUND, stop},
         table::{self, Table, local_time},
@@ -91,11 +94,14 @@ pub async fn run(args: &RouteArgs) -> anyhow::Result<ExitCode> {
         }
         Action::Rm(route) => change(route, "remove?", "removed").await,
         Action::Ls { topic, show } => {
-            let topic =
+            let query =
                 topic.as_ref().map(|topic| format!("?topic={}", escaped(topic.as_str()))).unwrap_or_default();
-            let document = show.node.http().json(&format!("/routes{topic}")).await?;
-            let Routes { routes } = read(&document, "shows its routes")?;
-            show.print(&document, |_| listed(&routes))?;
+            let document = show.node.http().json(&format!("/routes{query}")).await?;
+            let Routes { routes, amqp_labels } = read(&document, "shows its routes")?;
+            if let Some(topic) = topic.as_ref().filter(|_| routes.is_empty()) {
+                check_name(topic, show).await?;
+            }
+            show.print(&document, |_| listed(&routes, &amqp_labels))?;
             Ok(ExitCode::SUCCESS)
         }
         Action::Explain { topic, body, headers, show } => explain(topic, body, headers, show).await,
@@ -127,32 +133,56 @@ async fn explain(
         Request::post(target).body(Bytes::from(body.to_owned())).context("the topic cannot be sent")?;
     message_headers::to_http(header_block(headers)?.headers(), request.headers_mut());
     let document = show.node.http().send(request).await?.json()?;
-    let Explained { topics } = read(&document, "explains its routes")?;
+    let Explained { topics, amqp_labels } = read(&document, "explains its routes")?;
+    if matches!(&topics[..], [own] if own.stores) {
+        check_name(topic, show).await?;
+    }
 
     let mut table = Table::new(&["TOPIC", "STORED", "BY THE ROUTE FROM", "MESSAGES"]);
     for ReachedRow { topic, stores, route } in &topics {
-        let (from, which) =
-            route.as_ref().map(|route| (route.source.clone(), which(route))).unwrap_or_default();
-        table.row([topic.to_string(), if *stores { "yes" } else { "no" }.to_owned(), from, which]);
+        let (from, which) = route
+            .as_ref()
+            .map(|route| (label(&route.source, &amqp_labels), which(route)))
+            .unwrap_or_default();
+        table.row([
+            label(topic.as_str(), &amqp_labels),
+            if *stores { "yes" } else { "no" }.to_owned(),
+            from,
+            which,
+        ]);
     }
     let dropped = if topics.iter().any(|it| it.stores) { "" } else { "no topic would store this message\n" };
     show.print(&document, |_| table.render() + dropped)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn which(route: &RouteRow) -> String {
-    route.only.clone().unwrap_or_else(|| if route.otherwise { "otherwise" } else { "all" }.to_owned())
+/// Any name is a topic without routes. It may be meant as that of an exchange, though.
+async fn check_name(topic: &TopicName, show: &ShowArgs) -> anyhow::Result<()> {
+    queues::all(&show.node.http()).await.unwrap_or_default().check_name(&QueueName::new(topic, None), true)
 }
 
-fn listed(routes: &[RouteRow]) -> String {
+fn label(topic: &str, labels: &Labels) -> String {
+    labels.get(topic).map_or(topic, String::as_str).to_owned()
+}
+
+fn which(route: &RouteRow) -> String {
+    let binding = route.binding.as_ref().map(|binding| format!("binding {binding}"));
+    route
+        .only
+        .clone()
+        .or(binding)
+        .unwrap_or_else(|| if route.otherwise { "otherwise" } else { "all" }.to_owned())
+}
+
+fn listed(routes: &[RouteRow], labels: &Labels) -> String {
     if routes.is_empty() {
         return "no routes\n".to_owned();
     }
     let mut table = Table::new(&["FROM", "TO", "MESSAGES", "SET", "BY"]);
     for route in routes {
         table.row([
-            route.source.clone(),
-            route.target.clone(),
+            label(&route.source, labels),
+            label(&route.target, labels),
             which(route),
             route.set_ms.map(local_time).unwrap_or_default(),
             route.by.clone(),

@@ -222,7 +222,7 @@ impl Row {
         reasons.extend(trouble(channel));
         reasons.extend(pause(&topic.outside_channels()).map(|pause| format!("topic {pause}")));
         Self {
-            name: format!("{}/{}", topic.topic, channel.channel),
+            name: format!("{}/{}", topic.label(), channel.channel),
             load: channel.clone(),
             rates: [channel.in_per_s.or(Some(topic.in_per_s)), Some(channel.out_per_s)],
             why: reasons.join(", "),
@@ -255,7 +255,7 @@ impl Row {
         );
         let load = sum(topic);
         let rates = [Some(topic.in_per_s), (!topic.channels.is_empty()).then_some(load.out_per_s)];
-        Self { name: topic.topic.clone(), load, rates, why: reasons.join(", "), is_stuck }
+        Self { name: topic.label().into_owned(), load, rates, why: reasons.join(", "), is_stuck }
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) const CHANNEL: [Figure<ChannelRow>; 8] = [
     ("deferred_count", Gauge, "Messages delayed until they are due.", |row| row.deferred),
     ("requeue_count", Counter, "Messages that consumers requeued.", |row| row.local.stats.requeue_count),
     ("timeout_count", Counter, "Deliveries that timed out.", |row| row.local.stats.timeout_count),
-    ("clients", Gauge, "Consumers.", |row| row.local.stats.client_count),
+    ("clients", Gauge, "Consumers.", |row| row.consumers),
 ];
 
 /// What policies and commands have done. Shown for channels where they have; `dead_total` also where they may.
@@ -95,7 +95,7 @@ fn rows_of(team: &Team, sources: &NodeParts, only: Option<&str>) -> impl Iterato
 
 pub(super) struct Series {
     rows: Vec<TopicRow>,
-    /// Whether there is room for what policies have done.
+    /// Whether there is room for what policies have done, and for AMQP's names.
     shows_policies: bool,
     /// The topics from which the policy `unclaimed` has taken messages, with their number.
     unclaimed: Vec<(String, u64)>,
@@ -142,7 +142,7 @@ impl Series {
             let count = sources.broker.topic(&row.topic)?.unclaimed().count();
             (count > 0).then(|| (row.topic.clone(), count))
         }));
-        let more = more + unclaimed.len();
+        let more = more + unclaimed.len() + rows.iter().filter(|row| row.amqp_name.is_some()).count();
         let shows_policies = more <= room;
         if !shows_policies {
             omitted += more;
@@ -191,6 +191,14 @@ impl Series {
         }
         out.counter("topic_unclaimed_total", "Messages that waited too long for a first channel.")
             .by("topic", self.unclaimed.iter().map(|(topic, count)| (topic, count)));
+        out.gauge(
+            "topic_amqp_info",
+            "1 for each queue or exchange of AMQP; the label name has its full name.",
+        );
+        for row in self.rows.iter().filter(|_| self.shows_policies) {
+            let Some(name) = &row.amqp_name else { continue };
+            out.sample(&[("topic", &row.topic), ("name", name)], 1);
+        }
         let quantile = |latency: &Option<Latency>, at: usize| Some(latency.as_ref()?.quantiles.get(at)?.1);
         for (at, name) in self.latencies() {
             out.family(format!("nsq_topic_{name}"), Gauge, "Nanoseconds from publishing to FIN.");

@@ -57,6 +57,9 @@ pub struct Found {
     /// Goes on with the search, unless it has ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
+    /// What to call the topics of the messages, if they are AMQP's.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub amqp_labels: BTreeMap<String, String>,
 }
 
 /// How far a search has got. Clients cannot read it, and gain nothing by changing it: the topics are chosen anew each time.

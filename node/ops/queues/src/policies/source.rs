@@ -9,6 +9,8 @@ use bruit_pull::Queue;
 
 use crate::{audit::Author, error::Error};
 
+const _: () = assert!(bruit_policy::amqp::POLICY_MAX == POLICY_MAX);
+
 #[derive(Debug, Clone, Copy)]
 pub enum Source<'a> {
     /// Somebody has typed it. What is valid but looks like a mistake is refused unless it `is_forced`.
@@ -43,7 +45,10 @@ impl Source<'_> {
         if matches!(self, Self::Attributes { .. }) {
             return shortened_name(settings, author);
         }
-        let by: String = author.shown().chars().filter(char::is_ascii_graphic).take(BY_MAX).collect();
+        // A binding may fill its policy, and has to be imported all the same.
+        let is_of_amqp = settings.iter().all(|it| it.policy().is_some_and(|policy| policy.is_of_amqp()));
+        let room = if is_of_amqp { POLICY_MAX.saturating_sub(longest(settings)).min(BY_MAX) } else { BY_MAX };
+        let by: String = author.shown().chars().filter(char::is_ascii_graphic).take(room).collect();
         let size = longest(settings) + by.len();
         if size > POLICY_MAX { Err(Error::PolicyTooLong(size)) } else { Ok(by) }
     }

@@ -17,9 +17,11 @@ use bruit_delivery::queue::leases::Outcome;
 use bruit_gossip::NodeId;
 use bruit_policy::LEASE_MAX;
 use bruit_pull::{Leased, Observer, Queue, Receipt};
+use bruit_wire::TopicName;
 use parking_lot::Mutex;
 
-use super::{rows::ClientRow, worker_stats::WorkerStats};
+pub use super::seats::{Named, Seat};
+use super::{rows::ClientRow, seats::Seats, worker_stats::WorkerStats};
 
 /// Most publishers and workers. A worker counts once for each of its channels.
 const ROWS_MAX: usize = 2_000;
@@ -29,7 +31,7 @@ const LISTED: u64 = 120_000;
 const LEASES_EACH: u64 = 100;
 const LEASES_MAX: usize = 50_000;
 /// Each protocol, and its name over TLS.
-const PROTOCOLS: [(&str, &str); 2] = [("HTTP", "HTTPS"), ("SQS", "SQS over TLS")];
+const PROTOCOLS: [(&str, &str); 3] = [("HTTP", "HTTPS"), ("SQS", "SQS over TLS"), ("AMQP", "AMQP over TLS")];
 
 /// The [`Caller::via`] of a protocol over TLS.
 pub fn over_tls(via: &'static str) -> &'static str {
@@ -39,7 +41,7 @@ pub fn over_tls(via: &'static str) -> &'static str {
 /// A client, as far as its requests tell it from others.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Caller {
-    /// `HTTP` or `SQS`, or either [`over_tls`].
+    /// `HTTP`, `SQS` or `AMQP`, or one of them [`over_tls`].
     pub via: &'static str,
     pub ip: Option<IpAddr>,
     /// What it calls itself. This and the next two may be empty.
@@ -160,11 +162,31 @@ pub struct Callers {
     /// `--warn-failing`, in percent.
     too_many: u8,
     known: Arc<Mutex<Known>>,
+    pub(super) seats: Seats,
 }
 
 impl Callers {
     pub(super) fn new(broker: &Arc<Broker>, too_many: u8) -> Self {
-        Self { broker: Arc::clone(broker), too_many, known: Arc::default() }
+        Self { broker: Arc::clone(broker), too_many, known: Arc::default(), seats: Seats::default() }
+    }
+
+    /// List a consumer of AMQP.
+    pub fn attend(&self, caller: Caller, queue: &Queue) -> Seat {
+        let now_ms = self.broker.clock().wall();
+        let work = Work { number: 0, messages: 0, since_ms: now_ms, seen_ms: now_ms };
+        let row = caller.row((queue.topic.as_str(), queue.channel.as_str()), &work);
+        // Its name is a tag, which says nothing of where it runs.
+        self.seats.take(queue, ClientRow { host: row.address.clone(), id: caller.name, ..row })
+    }
+
+    /// How many consumers of AMQP a queue has at this node.
+    pub fn attending(&self, queue: &Queue) -> u64 {
+        self.seats.count(queue)
+    }
+
+    /// Show an exclusive queue under its full name.
+    pub fn name_queue(&self, topic: &TopicName, full_name: String) -> Named {
+        self.seats.give_name(topic, full_name)
     }
 
     pub fn note_publish(&self, caller: &Caller, messages: usize) {
@@ -224,6 +246,8 @@ impl Callers {
         known.expire_leases(now);
         let period_ms = now.saturating_sub(std::mem::replace(&mut known.measured, now));
         known.stats.values_mut().for_each(|stats| stats.measure(period_ms));
+        drop(known);
+        self.seats.measure(period_ms, self.too_many);
     }
 
     /// The workers of a channel, or else all workers and publishers.

@@ -4,9 +4,10 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::UNIX_EPOCH};
 
 use bruit_broker::{Channel, Topic, millis};
 use bruit_delivery::{client::ClientStats, dead_letters::dead_letter_channel};
+use bruit_gossip::View;
 use bruit_policy::Trait as PolicyTrait;
 use bruit_pull::Queue;
-use bruit_wire::{ChannelName, compress::Compression};
+use bruit_wire::{ChannelName, amqp::is_exclusive, compress::Compression};
 
 pub(super) use super::active::DEAD_LETTER_QUEUES_MAX;
 pub use super::active::TROUBLED_MAX;
@@ -18,6 +19,7 @@ use super::{
     report::{Activity, HostFigures, LimitReached, NodeReport, ReportQuery},
     rows::{ChannelRow, ChannelScreen, ClientRow, TopicRow},
     rules::trouble,
+    seats,
     team::Team,
 };
 
@@ -48,7 +50,8 @@ impl Watch {
             report.copies.holders = self.replication.replicas();
         }
         let mut with_workers = BTreeSet::new();
-        for topic in self.served(Some(&wanted.topics)) {
+        for topic in self.served(Some(&wanted.topics)).into_iter().chain(self.exclusive_topics(wanted, team))
+        {
             report.topics.push(self.detailed_row(&topic, wanted, team, &mut with_workers).await);
         }
         let view = self.mesh.view();
@@ -70,6 +73,28 @@ impl Watch {
             report.events = self.events.latest(false).await;
         }
         report
+    }
+
+    /// The exclusive queues for a list of topics, which the node that asks cannot name.
+    fn exclusive_topics(&self, wanted: &ReportQuery, team: Option<&Team>) -> Vec<Arc<Topic>> {
+        if wanted.exclusive == 0 {
+            return Vec::new();
+        }
+        let view = self.mesh.view();
+        let is_wanted = |topic: &str| {
+            is_exclusive(topic)
+                && !wanted.topics.iter().any(|it| it == topic)
+                && team.is_none_or(|team| team.sees(topic))
+                && self.finds(wanted, &view, topic)
+        };
+        self.broker.topics().filter(|it| is_wanted(it.name().as_str())).take(wanted.exclusive).collect()
+    }
+
+    /// Whether what is searched for occurs in the name of a topic, in its AMQP name, or in that of one of its channels.
+    pub fn finds(&self, ReportQuery { find, .. }: &ReportQuery, view: &View, topic: &str) -> bool {
+        topic.contains(find)
+            || view.channels(topic).iter().any(|name| name.as_str().contains(find))
+            || self.amqp_name(topic).is_some_and(|name| name.contains(find))
     }
 
     pub(super) fn host(&self) -> HostFigures {
@@ -157,7 +182,7 @@ impl Watch {
             let values = [(&mut report.busiest, row.in_per_s), (&mut report.fullest, row.waiting as f64)];
             for (top, value) in values {
                 let place = top.partition_point(|(_, other)| *other >= value);
-                if value > 0.0 && place < wanted.leaders && wanted.finds(&view, &row.topic) {
+                if value > 0.0 && place < wanted.leaders && self.finds(wanted, &view, &row.topic) {
                     top.insert(place, (row.topic.clone(), value));
                     top.truncate(wanted.leaders);
                 }
@@ -175,7 +200,7 @@ impl Watch {
         team: Option<&Team>,
         with_workers: &mut BTreeSet<Queue>,
     ) -> TopicRow {
-        let is_alone = wanted.topics.len() == 1;
+        let is_alone = wanted.topics.len() == 1 && wanted.exclusive == 0;
         let mut channels = topic.channels();
         channels.retain(|it| team.is_none_or(|team| team.owns(topic.name().as_str(), it.name().as_str())));
         match &wanted.channel {
@@ -275,8 +300,10 @@ impl Watch {
     }
 
     fn consumers(&self, topic: &str, channel: &Channel) -> Vec<ClientRow> {
-        let clients = channel.clients().into_iter().filter(|client| !client.is_relay);
-        clients.map(|client| self.client(&client, topic, channel.name().as_str())).collect()
+        let clients =
+            channel.clients().into_iter().filter(|client| !client.is_relay && !seats::is_shared(client));
+        let of_amqp = Self::own_queue(channel).into_iter().flat_map(|queue| self.callers.seats.rows(&queue));
+        clients.map(|client| self.client(&client, topic, channel.name().as_str())).chain(of_amqp).collect()
     }
 
     /// All clients, those with most messages in flight first.

@@ -3,13 +3,14 @@
 use bruit_broker::millis;
 use bruit_cluster::ask::NodeName;
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
-use bruit_wire::TopicName;
+use bruit_wire::{Capability, TopicName, amqp::is_exclusive};
 
 use super::{Watch, report::Unreachable, snapshot::NodeRow};
 
 impl Watch {
     /// All members that have not retired, without figures.
     pub fn member_rows(&self, view: &View) -> Vec<NodeRow> {
+        let has_amqp = self.broker.policies().have_amqp();
         let rows = view.members().iter().filter_map(|member| {
             let (id, row) = (member.peer.id, NodeRow::of(member));
             let why = match member.state {
@@ -31,6 +32,7 @@ impl Watch {
                 why: why.to_owned(),
                 is_silent: self.mesh.questions().is_silent(id),
                 is_unserved,
+                lacks_amqp: has_amqp && member.is_live() && view.lacks(id, Capability::Amqp),
                 keeps_copies: keeps_copies(view, member),
                 temporary_ms: view.is_temporary(id).then(|| millis(view.forget_after(id))),
                 homeless: if why.is_empty() { Vec::new() } else { self.homes_of(view, id) },
@@ -122,7 +124,7 @@ impl Watch {
 
     /// Whether a topic has messages of users that are meant to outlast their node's process.
     pub(super) fn is_promised(&self, topic: &str) -> bool {
-        !topic.ends_with("#ephemeral") && !self.broker.is_reserved(topic)
+        !topic.ends_with("#ephemeral") && !is_exclusive(topic) && !self.broker.is_reserved(topic)
     }
 }
 

@@ -8,6 +8,7 @@
 //! `forgetting` takes it off the lists, `vanished`, `left_behind` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
 //! `problems` turn what changes into events. [`callers`] lists the clients that keep no connection, with their `worker_stats`.
+//! `seats` has the consumers of AMQP, and [`labels`] the names of its queues.
 //! `buffers` keeps the reports of buffering sidecars. `folding` makes one row of all `broadcast` channels.
 //! [`team`] says what a team's token may see of all this, and `team_snapshot` applies that.
 
@@ -26,6 +27,7 @@ pub mod findings;
 mod folding;
 mod forgetting;
 mod incidents;
+pub mod labels;
 mod lapses;
 mod left_behind;
 mod lone_oks;
@@ -43,6 +45,7 @@ mod restores;
 pub mod rows;
 mod rules;
 mod searches;
+mod seats;
 mod secrets;
 pub mod snapshot;
 mod sought;

@@ -10,6 +10,7 @@ use bruit_cluster::ask::{At, NORMAL, Request, Who};
 use bruit_fetch::escaped;
 use bruit_gossip::{Member, MemberState, NodeId, View};
 use bruit_replication::Owner;
+use bruit_wire::amqp::is_exclusive;
 use bruit_wire::{TopicKey, TopicName};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -136,6 +137,8 @@ impl Watch {
     pub fn backlog(&self) -> QueueReport {
         let (active, is_replicated) = (self.active(), self.replication.is_fully_replicated());
         let (mut topics, lacks_replica) = (active.fullest.clone(), !is_replicated && active.has_copied);
+        // They end with their connections, so nobody is to miss them once this node is gone.
+        topics.retain(|row| !is_exclusive(&row.topic));
         let unread = if is_replicated { UnreadByTopic::new() } else { self.unread_of(&topics) };
         topics.iter_mut().for_each(|topic| topic.copied &= is_replicated);
         let owners = Vec::from_iter(active.copies.owners.iter().filter(|owner| owner.messages > 0).cloned());

@@ -185,6 +185,7 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
         "disk_stuck" => format!("{node} can write again"),
         "disk_low" => format!("{node} no longer warns about its disk"),
         "clock" | "version" => format!("{node} no longer has an odd {finding}"),
+        "no_amqp" => format!("{node} no longer hinders AMQP"),
         "unguarded" => format!("{node} is no longer more open than others"),
         "link_limit" | "guest_limit" | "tcp_limit" | "owner_limit" | "member_limit" => {
             format!("{node} is below its limit again")

@@ -8,12 +8,15 @@ use std::{
 
 use bruit_broker::{Channel, Limit, Topic, millis};
 use bruit_delivery::dead_letters::is_dead_letter_channel;
+use bruit_pull::Queue;
+use bruit_wire::amqp;
 
 use super::{
     Watch,
     charts::{Charts, Measure, STEP_MS},
     rates::Rates,
     rows::{ChannelDetail, ChannelRow, LocalChannel, LocalTopic, TopicRow},
+    seats,
 };
 
 /// How far back growth and failures are judged.
@@ -90,6 +93,7 @@ impl Watch {
         let all = topic.channels();
         TopicRow {
             topic: topic.name().to_string(),
+            amqp_name: self.amqp_name(topic.name().as_str()),
             paused: stats.paused,
             copied: topic.is_replicated(),
             depth: stats.depth,
@@ -150,7 +154,10 @@ impl Watch {
             deferred: stats.deferred_count,
             requeue_count: stats.requeue_count,
             timeout_count: stats.timeout_count,
-            consumers: stats.client_count,
+            consumers: Self::own_queue(channel).map_or(stats.client_count, |queue| {
+                let others = channel.clients().into_iter().filter(|it| !it.is_relay && !seats::is_shared(it));
+                others.count() as u64 + self.callers.attending(&queue)
+            }),
             paused: stats.paused,
             room: stats.room,
             behind_keys: stats.behind_keys,
@@ -177,6 +184,13 @@ impl Watch {
             local: LocalChannel { stats, ..LocalChannel::default() },
             ..ChannelRow::default()
         }
+    }
+
+    /// The queue at which AMQP's consumers of a channel are listed. In a failover, only this node's own log has them.
+    pub(super) fn own_queue(channel: &Channel) -> Option<Queue> {
+        let key = channel.topic_key();
+        (channel.name().as_str() == amqp::CHANNEL && key.owner().is_none())
+            .then(|| Queue { topic: key.name().clone(), channel: channel.name().clone() })
     }
 
     /// What the channel's policies have dropped, if anything.

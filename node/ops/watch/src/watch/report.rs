@@ -7,7 +7,7 @@ use bruit_broker::millis;
 use bruit_cluster::MeshLimit;
 use bruit_cluster::ask::Request;
 use bruit_fetch::escaped;
-use bruit_gossip::{NodeId, View};
+use bruit_gossip::NodeId;
 use bruit_push::TroubledPush;
 use bruit_replication::{Owner, ReplicationReport, placement::PlacementReport};
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,8 @@ use crate::events::event::{Change, Event};
 pub struct ReportQuery {
     /// Topics of which every figure is wanted.
     pub topics: Vec<String>,
+    /// The same for up to so many exclusive queues of AMQP.
+    pub exclusive: usize,
     /// Only this channel of them, with its consumers.
     pub channel: Option<String>,
     /// Whether the sums of all queues are wanted.
@@ -438,12 +440,6 @@ impl ReportQuery {
     /// Whether the broadcast channels of a topic are one row. They are not if channels are sought by name.
     pub fn folds_broadcasts(&self) -> bool {
         self.channel.is_none() && (self.find.is_empty() || self.topics.len() != 1)
-    }
-
-    /// Whether `find` occurs in the name of the topic or of one of its channels.
-    pub fn finds(&self, view: &View, topic: &str) -> bool {
-        topic.contains(&self.find)
-            || view.channels(topic).iter().any(|name| name.as_str().contains(&self.find))
     }
 }
 

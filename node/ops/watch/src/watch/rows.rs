@@ -18,6 +18,9 @@ use super::broadcast::{is_broadcast, shown_name};
 #[serde(default)]
 pub struct TopicRow {
     pub topic: String,
+    /// The full name of the queue or exchange that it is. It may have any characters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub amqp_name: Option<String>,
     pub paused: bool,
     /// Whether its messages are replicated. In `/mesh/queues`, whether a replica has all of them.
     pub copied: bool,
@@ -234,7 +237,7 @@ pub struct ClientRow {
     pub(crate) since_ms: u64,
     pub tls: bool,
     pub(crate) compression: String,
-    /// `HTTP` or `SQS`; empty for a connection. Only the former have the next two.
+    /// `HTTP`, `SQS` or `AMQP`; empty for a connection of NSQ, which lacks the next two.
     pub(crate) via: String,
     /// Messages that it has pulled.
     pub(crate) taken: u64,
@@ -336,6 +339,7 @@ impl TopicRow {
     /// Add another part of the topic. The channels here must be sorted by name.
     pub fn add(&mut self, other: Self) {
         self.topic = other.topic;
+        self.amqp_name = self.amqp_name.take().or(other.amqp_name);
         self.paused |= other.paused;
         self.copied |= other.copied;
         self.depth += other.depth;

@@ -12,6 +12,7 @@ use super::{
     charts::{ChartRange, STEP_MS},
     collect::DEAD_LETTER_QUEUES_MAX,
     findings::{Condition, Finding},
+    labels::Labels,
     pasts::{self, split_queue},
     report::{Activity, Backlog, DeadLetters, HostFigures, Lapses, NodeReport, Past, ReportQuery, Sums},
     rows::{ChannelRow, ClientRow, Place, TopicRow, add_series},
@@ -52,6 +53,8 @@ pub struct Snapshot {
     pub unanswered: Vec<String>,
     /// Nodes or consumers that started too recently to know whether something is wrong.
     pub unsettled: Vec<String>,
+    #[serde(skip_serializing_if = "Labels::is_empty")]
+    pub amqp_labels: Labels,
 }
 
 /// The time axis that all series share.
@@ -162,6 +165,9 @@ pub struct NodeRow {
     /// Whether it is away, and has a topic that no replica stands in for.
     #[serde(skip)]
     pub(crate) is_unserved: bool,
+    /// Whether it does not speak AMQP, although that has declared something.
+    #[serde(skip)]
+    pub(crate) lacks_amqp: bool,
     /// The buffering sidecars of the whole mesh that are in trouble, if this is the node that was asked.
     #[serde(skip)]
     pub(crate) buffers: Vec<BufferRow>,
@@ -395,7 +401,8 @@ impl Snapshot {
         let mut merged = TopicRow::merge(topics);
         merged.values_mut().flat_map(|topic| &mut topic.channels).for_each(ChannelRow::merge_workers);
         // In the order in which they were asked for.
-        let topics: Vec<TopicRow> = wanted.topics.iter().filter_map(|topic| merged.remove(topic)).collect();
+        let mut topics = Vec::from_iter(wanted.topics.iter().filter_map(|topic| merged.remove(topic)));
+        topics.extend(merged.into_values().take(wanted.exclusive));
         let mut snapshot = Self {
             now_ms,
             chart,

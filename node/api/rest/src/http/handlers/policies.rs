@@ -8,7 +8,9 @@ use bruit_cluster::{
 };
 use bruit_gossip::{Term, View};
 use bruit_http::reply::{self, Answer, ApiError};
-use bruit_policy::{DEAD_TO, KEYS, Policies, Policy, QUOTA, Route, default_key, is_route, plain_key};
+use bruit_policy::{
+    AMQP_DEAD_LETTERS, DEAD_TO, KEYS, Policies, Policy, QUOTA, Route, amqp, default_key, is_route, plain_key,
+};
 use bruit_queues::{Applied, Source, Viewer};
 use bruit_wire::{ChannelName, auth::Scope};
 use serde::{Deserialize, Serialize};
@@ -213,6 +215,10 @@ fn check_may_pass_on(call: &Call, Policy { pattern, key, value }: &Policy) -> Re
         DEAD_TO => value.trim(),
         SQS_REDRIVE => of_sqs.as_ref().map_or("", |topic| topic.as_str()),
         key if is_route(key) => key.split(':').nth(1).unwrap_or_default(),
+        // Any queue may be bound to that exchange later.
+        key if amqp::is_part(key, AMQP_DEAD_LETTERS) => {
+            return call.require(|reader| reader.check_source(sources, channels));
+        }
         _ => return Ok(()),
     };
     call.require(|reader| {

@@ -1,4 +1,4 @@
-//! Who may set the policies that refuse publishes, or give a topic a home. A team may stop only its own topics.
+//! Who may set the policies that refuse publishes, give a topic a home, or are AMQP's. A team may stop only its own topics.
 //!
 //! A full channel refuses for its whole topic, and for every topic from which routes lead there.
 
@@ -24,6 +24,10 @@ pub(super) fn check(call: &Call, pattern: &str, key: &str, value: Option<&str>) 
         |value: &str| Policy { pattern: pattern.into(), key: key.into(), value: value.into() }.written().ok();
     let why = match key {
         QUOTA => Some("only a token with the scope admin may change a quota".to_owned()),
+        _ if is_of_amqp(call, pattern, key, value) => Some(
+            "only a token with the scope admin may change what AMQP has declared: use an AMQP client"
+                .to_owned(),
+        ),
         _ => value.and_then(written).and_then(|policy| {
             evasion(call, &policy)
                 .or_else(|| objection(call, team, &policy))
@@ -31,6 +35,16 @@ pub(super) fn check(call: &Call, pattern: &str, key: &str, value: Option<&str>) 
         }),
     };
     why.map_or(Ok(()), |why| Err(ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why)))
+}
+
+/// AMQP checks rights of its own as it declares, and then relies on what it finds: who may delete a queue, where dead letters go.
+fn is_of_amqp(call: &Call, pattern: &str, key: &str, value: Option<&str>) -> bool {
+    let view = call.state.mesh.view();
+    let before = view.policy(pattern, key).map(|it| it.value.as_str());
+    [value, before].into_iter().any(|value| {
+        Policy { pattern: pattern.into(), key: key.into(), value: value.unwrap_or_default().into() }
+            .is_of_amqp()
+    })
 }
 
 /// A quota refuses nothing that a route brings from outside it, so a team must not lay such a route.

@@ -3,7 +3,8 @@
 use bruit_cluster::policies::uncovered;
 use bruit_fetch::message_headers;
 use bruit_http::reply::{self, Answer, ApiError};
-use bruit_policy::{Policy, Route, TARGETS_MAX, When, is_route};
+use bruit_policy::{Policy, Route, TARGETS_MAX, When, amqp::Binding, is_route};
+use bruit_watch::watch::labels::Labels;
 use bruit_wire::{TopicName, auth::Grant, nsq::Content};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,12 @@ pub struct RouteRow {
     pub only: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub otherwise: bool,
+    /// What a binding of AMQP takes, such as `key=paid`, or `fanout` for all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub binding: Option<String>,
+    /// The key of a binding's policy. Nothing else may tell two apart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub by: String,
     /// `None` if it comes from the settings of this node.
@@ -31,12 +38,16 @@ pub struct RouteRow {
 #[derive(Serialize, Deserialize)]
 pub struct Routes {
     pub routes: Vec<RouteRow>,
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub amqp_labels: Labels,
 }
 
 /// Where a message would go, beginning with the topic of its publish.
 #[derive(Serialize, Deserialize)]
 pub struct Explained {
     pub topics: Vec<ReachedRow>,
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub amqp_labels: Labels,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -48,10 +59,18 @@ pub struct ReachedRow {
 }
 
 impl RouteRow {
-    fn of(Route { source, target, when, .. }: Route) -> Self {
-        let otherwise = when == When::Otherwise;
-        let only = if let When::Only(text) = when { Some(text) } else { None };
-        Self { source, target: target.to_string(), only, otherwise, ..Self::default() }
+    fn of(route: Route) -> Self {
+        let row = Self { source: route.source.clone(), target: route.target.to_string(), ..Self::default() };
+        match route.when {
+            When::Always => row,
+            When::Only(text) => Self { only: Some(text), ..row },
+            When::Otherwise => Self { otherwise: true, ..row },
+            When::Bound(ref binding) => {
+                let binding =
+                    if *binding == Binding::Any { "fanout".to_owned() } else { binding.to_string() };
+                Self { binding: Some(binding), key: Some(route.to_policy().key), ..row }
+            }
+        }
     }
 }
 
@@ -84,7 +103,9 @@ pub(crate) async fn list(call: Call) -> Answer {
             team.as_deref().is_none_or(touches_its_own)
         })
         .map(|(route, by, set_ms)| RouteRow { by, set_ms: set_ms.map(|it| it.0), ..RouteRow::of(route) });
-    Ok(reply::json(&Routes { routes: routes.collect() }))
+    let routes = Vec::from_iter(routes);
+    let amqp_labels = call.state.watch.labels(routes.iter().flat_map(|it| [&*it.source, &*it.target]));
+    Ok(reply::json(&Routes { routes, amqp_labels }))
 }
 
 /// The route that a request names.
@@ -120,6 +141,7 @@ pub(crate) async fn remove(call: Call) -> Answer {
     let wanted = named(&call)?;
     let mut between = shared(&call);
     between.retain(|(route, _)| (&route.source, &route.target) == (&wanted.source, &wanted.target));
+    let is_bound = between.extract_if(.., |(route, _)| matches!(route.when, When::Bound(_))).count() > 0;
     let policy = match (between.iter().find(|(route, _)| *route == wanted), &between[..]) {
         (Some((_, policy)), _) => policy,
         (None, [(_, policy)]) if wanted.when == When::Always => policy,
@@ -127,6 +149,13 @@ pub(crate) async fn remove(call: Call) -> Answer {
             return Err(ApiError::invalid(format!(
                 "there are {} routes {wanted}: say which one, with only or otherwise",
                 between.len()
+            )));
+        }
+        (None, []) if is_bound => {
+            return Err(ApiError::invalid(format!(
+                "only bindings lead from {} to {}: unbind them with an AMQP client, or run bruit policy unset with the key that \
+                 `bruit route ls -o json` shows",
+                wanted.source, wanted.target
             )));
         }
         (None, _) => {
@@ -160,5 +189,7 @@ pub(crate) async fn explain(call: Call) -> Answer {
         topic: it.topic.clone(),
         route: it.by.cloned().map(RouteRow::of),
     });
-    Ok(reply::json(&Explained { topics: topics.collect() }))
+    let topics = Vec::from_iter(topics);
+    let amqp_labels = state.watch.labels(topics.iter().map(|it| it.topic.as_str()));
+    Ok(reply::json(&Explained { topics, amqp_labels }))
 }

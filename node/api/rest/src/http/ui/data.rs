@@ -18,7 +18,10 @@ use bruit_watch::watch::{
     team::Team,
     tiles::Tiles,
 };
-use bruit_wire::auth::{Grant, Scope};
+use bruit_wire::{
+    amqp::is_exclusive,
+    auth::{Grant, Scope},
+};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::{sync::OnceCell, time::Instant};
@@ -195,6 +198,7 @@ fn questions(Call { query, .. }: &Call, now_ms: u64) -> (ReportQuery, Extras) {
         sums: query.first("topic").is_none(),
         fresh: query.flag("fresh", false),
         leaders: 0,
+        exclusive: 0,
     };
     (wanted, extras)
 }
@@ -214,7 +218,7 @@ async fn gather(call: &Call) -> Gathered {
     names.retain(|name| is_shown(name.as_str()));
     let topic_count = names.len() as u64;
     if wanted.topics.is_empty() && rows > 0 {
-        names.retain(|name| wanted.finds(&view, name.as_str()));
+        names.retain(|name| state.watch.finds(&wanted, &view, name.as_str()));
         if let Some(sort) = query.text("sort").filter(|sort| sort != "name" && names.len() > rows) {
             wanted.topics = round.top_topics(&wanted, &sort, rows).await;
             wanted.topics.retain(|topic| is_shown(topic));
@@ -224,6 +228,7 @@ async fn gather(call: &Call) -> Gathered {
         let idle = names.iter().map(ToString::to_string).filter(|name| !wanted.topics.contains(name));
         let idle: Vec<String> = idle.take(rows.saturating_sub(wanted.topics.len())).collect();
         wanted.topics.extend(idle);
+        wanted.exclusive = rows.saturating_sub(wanted.topics.len());
     }
     round.ask(&wanted, &extras).await;
     if let Some(team) = &team {
@@ -232,11 +237,14 @@ async fn gather(call: &Call) -> Gathered {
     let nodes = round.rows();
     let tiles = (!extras.queues.is_empty()).then(|| Tiles::of(&extras, now_ms, &nodes, &mut round.reports));
     let mut snapshot = Snapshot::of(&wanted, query.text("node").as_deref(), now_ms, nodes, round.reports);
-    (snapshot.topic_count, snapshot.found) = (topic_count, names.len() as u64);
+    // The catalogue does not know exclusive queues.
+    let exclusive = snapshot.topics.iter().filter(|row| is_exclusive(&row.topic)).count() as u64;
+    (snapshot.topic_count, snapshot.found) = (topic_count + exclusive, names.len() as u64 + exclusive);
     match &team {
         Some(team) => snapshot.diagnose_for(team, &state.config.alarms, &state.broker.policies()),
         None => snapshot.diagnose(&state.config.alarms, &state.broker.policies()),
     }
+    state.watch.add_labels(&mut snapshot, extras.topics().filter(|topic| is_shown(topic)));
     if wanted.folds_broadcasts() {
         snapshot.topics.iter_mut().for_each(|topic| topic.fold_broadcasts());
     }

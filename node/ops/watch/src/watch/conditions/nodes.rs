@@ -225,6 +225,15 @@ pub(super) fn clocks(mesh: &Snapshot, outcome: &mut Outcome) {
 }
 
 pub(super) fn versions(mesh: &Snapshot, outcome: &mut Outcome) {
+    for node in mesh.nodes.iter().filter(|node| node.lacks_amqp) {
+        let says = format!(
+            "runs version {}, which has no AMQP: what is published there follows no binding, and clients cannot declare or bind. \
+             Upgrade it.",
+            node.version
+        );
+        outcome.findings.push(node.finding(Severity::Warn, "no_amqp", says, None));
+    }
+
     let mut versions: BTreeMap<&str, Vec<&NodeRow>> = BTreeMap::new();
     for node in mesh.answering().filter(|node| !node.version.is_empty()) {
         versions.entry(&node.version).or_default().push(node);

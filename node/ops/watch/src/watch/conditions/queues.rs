@@ -23,7 +23,7 @@ pub(super) fn unsettled(mesh: &Snapshot, alarms: &Alarms) -> Vec<String> {
     if unsettled.is_empty() {
         for topic in &mesh.topics {
             let new = topic.channels.iter().filter(|row| row.unsettled);
-            unsettled.extend(new.map(|row| format!("the consumers of {}/{}", topic.topic, row.channel)));
+            unsettled.extend(new.map(|row| format!("the consumers of {}/{}", topic.label(), row.channel)));
         }
     }
     unsettled

@@ -188,3 +188,16 @@ fn a_node_that_is_away_is_ignored_only_once_its_messages_are_served_and_copied()
     assert_eq!(hazards(60_000, false, None), ["down", "unserved"]);
     assert_eq!(hazards(60_000, true, Some(Lapse { messages: 5, for_ms: 0 })), ["at_risk"]);
 }
+
+#[test]
+fn a_member_without_amqp_is_named_at_once() {
+    let findings = |lacks_amqp| {
+        let node = NodeRow { host: "old".into(), version: "0.7.0".into(), lacks_amqp, ..NodeRow::default() };
+        let mut mesh = Snapshot { nodes: vec![node], ..Snapshot::default() };
+        mesh.diagnose(&Alarms::default(), &Policies::default());
+        Vec::from_iter(
+            mesh.findings.into_iter().map(|it| format!("{} {} {}", it.condition, it.kind, it.what)),
+        )
+    };
+    assert_eq!([true, false].map(findings), [vec!["versions no_amqp old"], vec![]]);
+}

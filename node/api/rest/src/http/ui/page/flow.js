@@ -2,8 +2,9 @@
 
 import { h } from './dom.js'
 import { count, counted, rate, rateSum } from './format.js'
+import { labelOf } from './live.js'
 import { BACKLOG_MIN, sumOf } from './map/model.js'
-import { isDead, link, panel } from './parts.js'
+import { isDead, isTopic, link, panel, topicLink } from './parts.js'
 
 /** Most boxes for hosts, for routes in each direction, and for channels. The largest are shown, and the others summed. */
 const [HOSTS_MAX, ROUTES_MAX, CHANNELS_MAX] = [4, 5, 8]
@@ -17,7 +18,7 @@ const directed = (topic, routes) => Object.groupBy(routes, ({ target }) => (targ
 export function neighboursOf(topic, routes) {
   const { into = [], from = [] } = directed(topic, routes)
   const names = [...into.slice(0, ROUTES_MAX).map(({ source }) => source), ...from.slice(0, ROUTES_MAX).map(({ target }) => target)]
-  return names.filter((name) => !name.includes('*'))
+  return names.filter(isTopic)
 }
 
 const box = (look, title, ...lines) => h('div.box', { class: look }, h('b', title), lines.filter(Boolean).map((line) => h('span', line)))
@@ -43,15 +44,15 @@ function publishers(data) {
 }
 
 /** The other end of a route. Its figures are those of that whole topic. */
-function routedTopic(name, { tiles }) {
+function routedTopic(name, { tiles }, binding) {
   const tile = tiles?.queues[name]
-  const title = name.includes('*') ? name : link(['topics', name], name)
-  return box(tile?.waiting >= BACKLOG_MIN && 'warn', title, tile && `${rate(tile.per_s)} published`, tile?.waiting > 0 && backlog(tile.waiting))
+  const title = isTopic(name) ? topicLink(name) : labelOf(name)
+  return box(tile?.waiting >= BACKLOG_MIN && 'warn', title, binding && h('code', binding), tile && `${rate(tile.per_s)} published`, tile?.waiting > 0 && backlog(tile.waiting))
 }
 
 /** Nodes do not count what meets a condition. */
-const routeStep = ({ only, otherwise }, perSecond) =>
-  h('span.step.route', { title: only }, only || otherwise ? 'route: some' : `route${perSecond == null ? '' : ` ${rate(perSecond)}`}`)
+const routeStep = ({ only, otherwise, binding }, perSecond) =>
+  h('span.step.route', { title: only }, binding ? 'binding' : only || otherwise ? 'route: some' : `route${perSecond == null ? '' : ` ${rate(perSecond)}`}`)
 
 /** The hosts at which a channel's messages wait. */
 function whereWaiting({ places = [] }) {
@@ -97,11 +98,11 @@ export function flow(topic, data, routes) {
   const more = (rest) => h('li', box(null, counted(rest.length, 'more route')))
   const sources = [
     publishers(data),
-    capped(into, ROUTES_MAX - 1, (route) => h('li', routedTopic(route.source, data), routeStep(route, data.tiles?.queues[route.source]?.per_s)), more),
+    capped(into, ROUTES_MAX - 1, (route) => h('li', routedTopic(route.source, data, route.binding), routeStep(route, data.tiles?.queues[route.source]?.per_s)), more),
   ].flat(2)
   const targets = [
     channelRows(topic, data),
-    capped(from, ROUTES_MAX - 1, (route) => h('li', routeStep(route, topic.published_per_s), routedTopic(route.target, data)), more),
+    capped(from, ROUTES_MAX - 1, (route) => h('li', routeStep(route, topic.published_per_s), routedTopic(route.target, data, route.binding)), more),
   ].flat(2)
   const column = (look, label, rows, empty) => (rows.some(Boolean) ? h(`ul.${look}`, { 'aria-label': label }, rows) : h(`p.faint.${look}`, empty))
   return panel(
@@ -109,7 +110,7 @@ export function flow(topic, data, routes) {
     h(
       'div.flow',
       column('sources', 'Where messages come from', sources, 'No host has taken a message.'),
-      box(`topic${topic.depth >= BACKLOG_MIN ? ' warn' : ''}`, topic.topic, `${rateSum(data, topic.published_per_s)} published`, topic.paused && 'paused', topic.depth > 0 && backlog(topic.depth)),
+      box(`topic${topic.depth >= BACKLOG_MIN ? ' warn' : ''}`, labelOf(topic.topic), `${rateSum(data, topic.published_per_s)} published`, topic.paused && 'paused', topic.depth > 0 && backlog(topic.depth)),
       column('targets', 'Where messages go', targets, 'There is no channel yet.'),
     ),
   )

@@ -28,12 +28,27 @@ const refusals = {
   MISSING_ARG_CHANNEL: 'Name a channel.',
 }
 
+/** What to call the topics of AMQP's queues and exchanges, as far as answers have said. Such queues come and go, so the oldest are forgotten. */
+const labels = new Map()
+const LABELS_MAX = 50_000
+
+export const labelOf = (topic) => labels.get(topic) ?? topic
+
+function learnLabels(said) {
+  for (const [topic, label] of Object.entries(said?.amqp_labels ?? {})) {
+    labels.delete(topic)
+    labels.set(topic, label)
+    if (labels.size > LABELS_MAX) labels.delete(labels.keys().next().value)
+  }
+}
+
 /** Every path is relative to the page, which a proxy may serve below any other. */
 export async function ask(path, options) {
   const answer = await fetch(path, { signal: AbortSignal.timeout(TIMEOUT), ...options })
   const text = await answer.text()
   const json = (answer.headers.get('content-type') ?? '').includes('json')
   const said = json && text ? JSON.parse(text) : text
+  learnLabels(said)
   if (answer.ok) return said
   const why = refusals[said?.message] ?? said?.message ?? `The node responded with ${answer.status}.`
   const hint = answer.headers.get('x-bruit-hint')

@@ -2,6 +2,7 @@
 
 import { h, textCell } from './dom.js'
 import { count, span } from './format.js'
+import { labelOf } from './live.js'
 
 const icons = {
   overview: 'M1.5 8.5h3l2-5.5 3 10 2-4.5h3',
@@ -34,6 +35,11 @@ export const wallAddress = (names, hasMap) => {
 export const wallButton = (names, hasMap) => button('Wall', () => (location.hash = wallAddress(names, hasMap)), { 'aria-keyshortcuts': 'f', class: 'small' })
 
 export const link = (to, ...children) => h('a', { href: address(...to) }, children)
+
+/** Whether the end of a route is a topic with a screen, and neither a pattern nor the exclusive queues of a host. */
+export const isTopic = (name) => !name.includes('*') && !/^amq\.n\.[0-9a-f]{16}\./.test(name)
+
+export const topicLink = (topic) => link(['topics', topic], labelOf(topic))
 
 /** A link to a node's screen, which a team does not have. */
 export const nodeLink = ({ who }, id, ...children) => (who.team ? h('span', children) : link(['mesh', id], children))
@@ -193,7 +199,7 @@ export const crumbs = (...places) =>
   h(
     'nav.crumbs',
     { 'aria-label': 'Where this is' },
-    places.map((place) => link(place, place.at(-1) === 'topics' ? 'Topics' : place.at(-1) === 'mesh' ? 'Mesh' : place.at(-1))),
+    places.map((place) => link(place, place.at(-1) === 'topics' ? 'Topics' : place.at(-1) === 'mesh' ? 'Mesh' : labelOf(place.at(-1)))),
   )
 
 export const search = (attributes) => h('div.field', icon('find'), h('input', { type: 'search', ...attributes }))

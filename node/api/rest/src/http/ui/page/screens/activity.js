@@ -1,5 +1,6 @@
 import { h } from '../dom.js'
 import { dated } from '../format.js'
+import { labelOf } from '../live.js'
 import { finder, heading, link, listing } from '../parts.js'
 
 const kinds = { topic: 'topic', channel: 'channel', messages: 'messages', policies: 'policy', mesh: '' }
@@ -32,7 +33,7 @@ export const activity = {
             name: 'On',
             cell: (row) =>
               row.topic
-                ? link(['topics', row.topic, row.channel].filter(Boolean), [row.topic, row.channel].filter(Boolean).join(' / '))
+                ? link(['topics', row.topic, row.channel].filter(Boolean), [labelOf(row.topic), row.channel].filter(Boolean).join(' / '))
                 : h('span.soft', row.on),
           },
           { name: 'Who', small: true, cell: (row) => row.who || h('span.faint', 'anyone') },

@@ -22,7 +22,7 @@ export const channel = {
     if (!channel) return absent(name, data)
     const dead = topic.channels.find((one) => one.channel !== name)
     const unfinished = channel.depth + channel.in_flight + channel.deferred
-    const [connected, workers] = [false, true].map((isWorker) => channel.clients.filter((client) => Boolean(client.via) === isWorker))
+    const [connected, workers] = [false, true].map((isWorker) => channel.clients.filter((client) => Boolean(client.via && client.via !== 'AMQP') === isWorker))
     const ready = connected.reduce((sum, client) => sum + client.ready, 0)
     const direct = connected.filter((client) => workers.length === 0 || !isForWorkers(client))
     const found = data.findings.filter(({ at }) => at[2] === name || at[2] === BROADCASTS)

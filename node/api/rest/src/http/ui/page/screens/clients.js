@@ -1,7 +1,7 @@
 import { closing, dismissingBuffer } from '../dialogs.js'
 import { h } from '../dom.js'
 import { bytes, count, rate, span } from '../format.js'
-import { aside } from '../live.js'
+import { aside, labelOf } from '../live.js'
 import { badge, button, findings, heading, isForWorkers, link, listing, may, mayAdminister, nodeLink, wire } from '../parts.js'
 
 const distinct = (all, key) => [...new Set(all.map((one) => one[key]).filter(Boolean))].toSorted().join(', ')
@@ -114,9 +114,9 @@ const connections = (all, data, set, tools) =>
       { name: 'Client', cell: (row) => h('b', { title: row.address }, row.id || row.address) },
       {
         name: 'Queue',
-        cell: (row) => (row.topic ? link(['topics', row.topic, row.channel], h('span.faint', `${row.topic} / `), row.channel) : h('span.faint', 'publishes')),
+        cell: (row) => (row.topic ? link(['topics', row.topic, row.channel], h('span.faint', `${labelOf(row.topic)} / `), row.channel) : h('span.faint', 'publishes')),
       },
-      { name: 'In flight', number: true, cell: (row) => row.topic && (row.via ? count(row.in_flight) : `${row.in_flight} of ${row.ready}`) },
+      { name: 'In flight', number: true, cell: (row) => row.topic && (row.via && !row.ready ? count(row.in_flight) : `${row.in_flight} of ${row.ready}`) },
       { name: 'Through', small: true, cell: (row) => nodeLink(data, row.at, row.node) },
       { name: 'Wire', small: true, cell: (row) => h('span.soft', wire(row)) },
       { name: 'Program', small: true, cell: (row) => h('span.soft', row.agent) },

@@ -1,7 +1,7 @@
 import { h } from '../dom.js'
 import { clock, count, counted, span } from '../format.js'
 import { purging, redriving } from '../history.js'
-import { aside, query } from '../live.js'
+import { aside, labelOf, query } from '../live.js'
 import { brief, common, headerLines, read, size, whole } from '../messages.js'
 import { address, button, facts, heading, link, may, panel, table } from '../parts.js'
 
@@ -50,7 +50,7 @@ const choice = ({ topic, channel, count: number, oldest_ms }, isCurrent) =>
     h(
       'a',
       { href: address('letters', topic, channel), 'aria-current': isCurrent && 'true' },
-      h('b', `${topic} / ${channel}`),
+      h('b', `${labelOf(topic)} / ${channel}`),
       h('b', count(number)),
       oldest_ms != null && h('span.soft', `oldest published ${span(oldest_ms / 1000)} ago`),
     ),
@@ -141,7 +141,7 @@ const deadLetter = (one, { topic, channel, held_in }, data, set, tools) => {
     facts([
       ['Published', `${new Date(one.at).toLocaleString('en-GB')}, on ${data.nodes.find(({ id }) => id === one.node)?.host ?? one.host}`],
       one.died && ['Died', `${new Date(one.died_ms).toLocaleString('en-GB')}: ${cause(one)}`],
-      ['Channel', link(['topics', topic, channel], `${topic} / ${channel}`)],
+      ['Channel', link(['topics', topic, channel], `${labelOf(topic)} / ${channel}`)],
       ['Id', link(['find', topic, one.id], h('code', one.id))],
     ]),
     one.error && [h('h3', 'Error'), h('pre.wrapped', one.error)],

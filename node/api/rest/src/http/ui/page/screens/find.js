@@ -6,7 +6,7 @@ import { count, counted, dated } from '../format.js'
 import { cancelling } from '../history.js'
 import { ask, query } from '../live.js'
 import { brief, headerLines, read, size, whole } from '../messages.js'
-import { address, badge, button, facts, heading, link, may, panel, search, table } from '../parts.js'
+import { address, badge, button, facts, heading, link, may, panel, search, table, topicLink } from '../parts.js'
 
 /** Most messages that are shown, and how long the nodes may take for one part of a search. */
 const [FOUND_MAX, PART] = [50, 30_000]
@@ -99,7 +99,7 @@ const story = (one, data, tools) =>
     {
       key: `${one.topic} ${one.id}`,
       class: 'story',
-      title: [link(['topics', one.topic], one.topic), ' ', h('span.soft', one.id)],
+      title: [topicLink(one.topic), ' ', h('span.soft', one.id)],
       tools: one.channels.some(({ state }) => state === 'scheduled') && button('Cancel…', () => tools.set({ dialog: cancelling(tools, one.topic, one.id) }), may(data)),
     },
     facts([

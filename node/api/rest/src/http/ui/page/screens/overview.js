@@ -1,7 +1,8 @@
 import { charted, spark } from '../chart.js'
 import { h } from '../dom.js'
 import { change, count, countSum, counted, rateSum, span, trend } from '../format.js'
-import { backlogOf, badge, button, figures, findings, heading, isDead, link, listing, nodeLink, panel, ranges, replicaNotes, trouble, wallButton } from '../parts.js'
+import { labelOf } from '../live.js'
+import { backlogOf, badge, button, figures, findings, heading, isDead, link, listing, nodeLink, panel, ranges, replicaNotes, topicLink, trouble, wallButton } from '../parts.js'
 
 const sum = (list, value) => list.reduce((total, one) => total + value(one), 0)
 
@@ -77,7 +78,7 @@ export const overview = {
             {
               name: 'Channel',
               cell: (row) => [
-                link(['topics', row.topic.topic, row.channel], h('span.faint', `${row.topic.topic} / `), row.channel),
+                link(['topics', row.topic.topic, row.channel], h('span.faint', `${labelOf(row.topic.topic)} / `), row.channel),
                 (row.paused || row.topic.paused) && badge('', 'Paused'),
               ],
             },
@@ -93,7 +94,7 @@ export const overview = {
           rows: busy,
           empty: 'There are no topics yet. The first message to a name makes one.',
           columns: [
-            { name: 'Topic', cell: (row) => link(['topics', row.topic], row.topic) },
+            { name: 'Topic', cell: (row) => topicLink(row.topic) },
             { name: { '10m': 'Last 10 min', '1h': 'Last hour', '1d': 'Last day' }[state.range], small: true, cell: (row) => spark(row.published, 'in', data.chart) },
             { name: 'Published', number: true, cell: (row) => rateSum(data, row.published_per_s) },
             { name: 'Waiting', number: true, cell: (row) => backlogOf(row) > 0 && count(backlogOf(row)) },

@@ -1,8 +1,8 @@
 import { confirm, field, quoted } from '../confirm.js'
 import { h } from '../dom.js'
 import { count } from '../format.js'
-import { aside, post, query } from '../live.js'
-import { button, link, listing, may } from '../parts.js'
+import { aside, labelOf, post, query } from '../live.js'
+import { button, isTopic, listing, may, topicLink } from '../parts.js'
 
 /** Most routes in the table. */
 const SHOWN = 200
@@ -14,23 +14,23 @@ export function routing(data, set, tools, topic, isOptional) {
   const { said, refused } = routesOf(topic, set)
   const routes = said?.routes ?? []
   if (isOptional && routes.length === 0) return null
-  const named = (name) => (name.includes('*') ? h('b', name) : link(['topics', name], name))
+  const named = (name) => (isTopic(name) ? topicLink(name) : h('b', labelOf(name)))
   return listing({
     title: 'Routes',
     note: 'copy what is published to other topics',
     tools: [button('Add route…', () => set({ dialog: adding(tools, data, topic) }), may(data))],
-    id: flags,
+    id: (row) => `${flags(row)} ${row.key}`,
     rows: routes.slice(0, SHOWN),
     empty: refused ? refused.message : said ? 'There are none.' : '',
     columns: [
       { name: 'From', cell: (row) => named(row.source) },
       { name: 'To', cell: (row) => named(row.target) },
-      { name: 'Messages', cell: (row) => (row.only ? h('code', row.only) : row.otherwise ? 'those that fit no condition' : 'all') },
+      { name: 'Messages', cell: (row) => (row.binding ? ['binding ', h('code', row.binding)] : row.only ? h('code', row.only) : row.otherwise ? 'those that fit no condition' : 'all') },
       { name: 'By', small: true, cell: (row) => h('span.soft', row.by) },
       {
         name: h('span.hidden', 'Do'),
         number: true,
-        cell: (row) => row.set_ms && button('Remove…', () => set({ dialog: removing(tools, data, row) }), { ...may(data), class: 'plain' }),
+        cell: (row) => row.set_ms && !row.binding && button('Remove…', () => set({ dialog: removing(tools, data, row) }), { ...may(data), class: 'plain' }),
       },
     ],
     foot: routes.length > SHOWN && `${SHOWN} of ${count(routes.length)} routes; bruit route ls lists all`,

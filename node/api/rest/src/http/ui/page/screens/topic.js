@@ -4,6 +4,7 @@ import { h } from '../dom.js'
 import { flow, neighboursOf } from '../flow.js'
 import { bytes, count, countSum, counted, rate, rateSum } from '../format.js'
 import { replaying, skipping } from '../history.js'
+import { labelOf } from '../live.js'
 import { ailment, backlogOf, badge, button, copies, crumbs, drops, figures, finder, findings, heading, link, listing, may, mayAdminister, panel, ranges, waitReason, wallButton } from '../parts.js'
 import { liveTail } from '../tail.js'
 import { holding, quotas } from './policies.js'
@@ -27,7 +28,8 @@ export const topic = {
     return [
       crumbs(['topics']),
       heading(
-        name,
+        labelOf(name),
+        labelOf(name) !== name && h('span.soft', 'topic ', h('code', name)),
         topic.paused && badge('', 'Paused'),
         ranges(state, set),
         link(['find', name], 'Find…'),
@@ -69,7 +71,7 @@ function numbers(topic, data, state, set, tools) {
       ],
       id: (row) => row.channel,
       rows: topic.channels.toSorted((one, other) => other.depth - one.depth || (one.channel < other.channel ? -1 : 1)),
-      empty: state.find ? `No channel has “${state.find}” in its name.` : unread(name, data),
+      empty: state.find ? `No channel has “${state.find}” in its name.` : isExchange(name) ? 'An exchange needs none: it passes its messages on by its bindings.' : unread(name, data),
       columns: [
         {
           name: 'Channel',
@@ -113,6 +115,8 @@ function numbers(topic, data, state, set, tools) {
     routing(data, set, tools, name, true),
   ]
 }
+
+const isExchange = (name) => /^amq\.(v\.[^.]+\.)?x\./.test(name)
 
 /** Messages wait for a first channel; any consumer makes one. */
 const unread = (name, { nodes, node }) => [

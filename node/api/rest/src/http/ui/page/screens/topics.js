@@ -2,7 +2,8 @@ import { spark } from '../chart.js'
 import { creating } from '../dialogs.js'
 import { h } from '../dom.js'
 import { count, counted, rateSum } from '../format.js'
-import { ailment, backlogOf, badge, button, finder, heading, link, listing, may } from '../parts.js'
+import { labelOf } from '../live.js'
+import { ailment, backlogOf, badge, button, finder, heading, listing, may, topicLink } from '../parts.js'
 
 /** A page of a hundred; finding and sorting is the nodes' work, so 10,000 topics cost what ten do. */
 export const topics = {
@@ -10,7 +11,7 @@ export const topics = {
 
   draw(data, state, set, _, tools) {
     const orders = {
-      name: (one, other) => (one.topic < other.topic ? -1 : 1),
+      name: (one, other) => (labelOf(one.topic) < labelOf(other.topic) ? -1 : 1),
       published: (one, other) => other.published_per_s - one.published_per_s,
       waiting: (one, other) => backlogOf(other) - backlogOf(one),
     }
@@ -36,7 +37,7 @@ export const topics = {
             name: 'Topic',
             sort: 'name',
             cell: (row) => [
-              link(['topics', row.topic], row.topic),
+              topicLink(row.topic),
               row.paused && badge('', 'Paused'),
               ailment(data, row.topic),
             ],

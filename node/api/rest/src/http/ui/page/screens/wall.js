@@ -3,6 +3,7 @@
 import { wideChart } from '../chart.js'
 import { h } from '../dom.js'
 import { clock, count, counted, exactly, rateSum } from '../format.js'
+import { labelOf } from '../live.js'
 import { drawing } from '../map/map.js'
 import { hostStory, sumOf, survey } from '../map/model.js'
 import { figures } from '../parts.js'
@@ -93,7 +94,7 @@ function tile(queue, data, found) {
   return h(
     'section.tile',
     { key: queue, class: look },
-    h('h2', queue),
+    h('h2', queue.replace(topic, labelOf)),
     h(
       'dl',
       figure(isPart ? 'today, partial' : 'today', atLeast(isPart, exactly(today(queue, own, day))), 'today'),
