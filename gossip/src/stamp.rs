@@ -67,6 +67,14 @@ impl Stamp {
 #[display("{:x}", _0.bits())]
 pub struct Deletion(pub(crate) Stamp);
 
+impl Deletion {
+    /// When it was made.
+    #[must_use]
+    pub const fn ms(self) -> MeshMs {
+        self.0.ms()
+    }
+}
+
 /// What a node has found by comparing its clock with its peers'.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MeshTime {

@@ -96,6 +96,7 @@ pub(crate) struct Membership {
 
     // Set later, by parts of the node that need the mesh in order to start.
     pub(crate) answerer: OnceLock<Answerer>,
+    pub(crate) call_answerer: OnceLock<ask::CallAnswerer>,
     pub(crate) invitee: OnceLock<Invitee>,
 }
 
@@ -128,6 +129,7 @@ impl Membership {
             renewal,
 
             answerer: OnceLock::new(),
+            call_answerer: OnceLock::new(),
             invitee: OnceLock::new(),
             core,
         }

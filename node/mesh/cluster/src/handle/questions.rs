@@ -6,11 +6,11 @@ use std::{
 };
 
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     handle::parts::Questions,
-    membership::ask::{self, Answer, Answerer, Answers, Missing, Question, Request, Who},
+    membership::ask::{self, Answer, Answerer, Answers, CallAnswerer, Missing, Question, Request, Who},
 };
 
 impl Questions<'_> {
@@ -18,6 +18,34 @@ impl Questions<'_> {
     pub fn answer_by(&self, answerer: Answerer) {
         // There is one HTTP side for each node.
         drop(self.mesh.membership.answerer.set(answerer));
+    }
+
+    /// Answer the [calls](Self::call) of other nodes by `answerer` from now on.
+    pub fn answer_calls_by(&self, answerer: CallAnswerer) {
+        drop(self.mesh.membership.call_answerer.set(answerer));
+    }
+
+    /// Send a request in postcard to each peer, and return their responses, or why there are none. It takes one round trip, and
+    /// may arrive twice.
+    pub async fn call<T: DeserializeOwned>(
+        &self,
+        peers: Vec<Peer>,
+        (path, request): (&str, &(impl Serialize + Sync)),
+        timeout: Duration,
+    ) -> BTreeMap<NodeId, Result<T, String>> {
+        if peers.is_empty() {
+            return BTreeMap::new();
+        }
+        let mut question = format!("{} {path}\n", ask::CALL).into_bytes();
+        postcard::to_extend(request, &mut question).expect("writing to memory cannot fail");
+        let read = |answer: Answer| match answer {
+            (200, body) => {
+                postcard::from_bytes(&body).map_err(|_| "has sent an unreadable response".to_owned())
+            }
+            (status, _) => Err::<T, _>(format!("responded with {status}")),
+        };
+        let answers = ask::ask_each(&self.mesh.membership, peers, question.into(), timeout).await;
+        answers.into_iter().map(|(node, answer)| (node, answer.and_then(read))).collect()
     }
 
     /// Whether a peer missed its last deadline. A screen refresh need not wait for it again.

@@ -35,6 +35,12 @@ pub(crate) type Answer = (u16, Bytes);
 /// Answers a peer's request: its method, its path with the query, and its body.
 pub(crate) type Answerer = Arc<dyn Fn(String, String, Bytes) -> BoxFut<'static, Answer> + Send + Sync>;
 
+/// The method of a [call](crate::Questions::call), which no HTTP handler sees.
+pub(crate) const CALL: &str = "CALL";
+
+/// Answers a peer's call, by its path and its body. `None` if it cannot.
+pub(crate) type CallAnswerer = Box<dyn Fn(&str, Bytes) -> BoxFut<'static, Option<Bytes>> + Send + Sync>;
+
 /// Which of the other nodes to ask.
 #[derive(Debug, Clone, Copy)]
 pub enum Who<'a> {
@@ -260,9 +266,9 @@ fn decode<T>((status, body): Answer, read: ReadResponse<T>) -> Result<Option<T>,
 async fn ask_one(core: &Core, peer: &Peer, question: &[u8], progress: impl Fn()) -> io::Result<Answer> {
     let pool = core.pool.as_ref().ok_or_else(|| io::Error::other("this node is in no mesh"))?;
     // A question that goes with the hello saves a round trip, but may arrive twice.
-    let only_reads = question.starts_with(b"GET ");
-    let mut stream = pool.open_with(peer, Purpose::Ask, only_reads.then_some(question)).await?;
-    if !only_reads {
+    let may_repeat = question.starts_with(b"GET ") || question.starts_with(CALL.as_bytes());
+    let mut stream = pool.open_with(peer, Purpose::Ask, may_repeat.then_some(question)).await?;
+    if !may_repeat {
         stream.send(question).await?;
     }
     let answer = stream.recv_noting(ANSWER_MAX + 2, progress).await?;
@@ -280,7 +286,10 @@ pub(crate) async fn serve(membership: &Membership, mut stream: PeerStream) -> io
     let line = str::from_utf8(&line).map_err(io::Error::other)?.trim_end_matches('\n');
     let (method, target) = line.split_once(' ').ok_or(io::ErrorKind::InvalidData)?;
     let answerer = membership.answerer.get().ok_or_else(|| io::Error::other("the node is starting"))?;
-    let (status, body) = answerer(method.to_owned(), target.to_owned(), body).await;
+    let (status, body) = match membership.call_answerer.get().filter(|_| method == CALL) {
+        Some(answerer) => answerer(target, body).await.map_or((400, Bytes::new()), |body| (200, body)),
+        None => answerer(method.to_owned(), target.to_owned(), body).await,
+    };
     let (status, body) = if body.len() > ANSWER_MAX { (413, Bytes::new()) } else { (status, body) };
     stream.send(&[&status.to_le_bytes()[..], &body].concat()).await?;
     stream.finish().await;
