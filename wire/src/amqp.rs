@@ -13,7 +13,7 @@ use std::fmt::Write as _;
 
 use ring::digest::{SHA256, digest};
 
-use crate::{TopicName, is_valid_name};
+use crate::{ChannelName, TopicName, is_valid_name};
 
 /// The channel that is a queue.
 pub const CHANNEL: &str = "amqp";
@@ -77,6 +77,12 @@ impl Kind {
         };
         fitted(&prefix, name)
     }
+}
+
+/// [`CHANNEL`] as a name.
+#[expect(clippy::expect_used, reason = "it is a constant")]
+pub fn channel() -> ChannelName {
+    ChannelName::new(CHANNEL).expect("a valid name")
 }
 
 /// The topic of an exclusive queue at a node.

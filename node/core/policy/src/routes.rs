@@ -17,7 +17,7 @@ mod table;
 
 use std::fmt;
 
-use bruit_wire::TopicName;
+use bruit_wire::{TopicName, amqp::Kind};
 use siphasher::sip::SipHasher13;
 
 use super::{
@@ -240,8 +240,11 @@ impl Policies {
         self.index.routes.naming(topic)
     }
 
-    /// Whether a topic without channels stores what is published to it.
+    /// Whether a topic without channels stores what is published to it. An exchange never does, also before its declaration is known.
     pub fn stores(&self, topic: &str) -> bool {
+        if Kind::of(topic) == Some(Kind::Exchange) {
+            return false;
+        }
         let decided = self.index.candidates(topic).find_map(|(policy, value)| match value {
             Value::Store(stores) if is_source(&policy.pattern, topic) => Some(*stores),
             _ => None,

@@ -58,8 +58,8 @@ pub use self::{
     queues::Queues,
     reader::{Among, Reader},
     router::{
-        Accepted, Message, ORIGIN, Pending, Pipeline, PublishCheck, PublishKind, PublishRouter, PublishTerms,
-        SizeLimit, stores,
+        Accepted, HANDOVER_PATH, Link, Message, ORIGIN, OnGap, Pending, Pipeline, PublishCheck, PublishKind,
+        PublishRouter, PublishTerms, SizeLimit, stores,
     },
     sqs_id::SqsId,
     sqs_name::topic_of_sqs,

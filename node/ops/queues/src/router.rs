@@ -9,6 +9,8 @@
 //! Every publish passes the [`check`]. [`plan`] follows the routes, and asks every local topic whether it would take its part. Most publishes are then stored at
 //! once. But only a home can tell whether its topic is full, so a publish that goes to a home and elsewhere takes [`steps`].
 //!
+//! AMQP's [`exclusive`] queues exist at one node each. What may be for them goes there by a [`handover`].
+//!
 //! A node that is new or out of touch may not know all routes, and makes up for those that come [`late`].
 //!
 //! A copy is an ordinary message of its target, with an id of its own. Only NSQ's publishes to a topic without routes or home go
@@ -17,28 +19,34 @@
 //! **Invariants:**
 //! - The response waits for every part.
 //! - No part is stored before every topic has said that it has room. A crash, a stop or a failed write can still end a publish
-//!   half way, and so can one of several homes that fills up just after it was asked.
+//!   half way, and so can one of several homes that fills up just after it was asked, or an exclusive queue at its limit.
 //! - The publishes of one [`Pipeline`] reach each topic in the order in which they came.
 
 mod check;
+mod exclusive;
+mod handover;
 mod late;
 mod marks;
 mod owned;
+mod pending;
 mod plan;
 mod steps;
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::{Admit, Broker, Charge, Limits, Numbered, Staging, Ticket, Topic};
+use bruit_broker::{Admit, Broker, Charge, Limits, Numbered, Staging, Topic};
 use bruit_cluster::MeshHandle;
 use bruit_delivery::Signal;
 use bruit_env::Env;
+use bruit_gossip::NodeId;
 use bruit_homes::{Batch, Forwarded, Homes, Mode, Place, Sequence, Stored};
 use bruit_journal::admission::Refused;
 use bruit_policy::TARGETS_MAX;
-use bruit_wire::{TopicName, nsq::Content};
+use bruit_wire::{TopicName, amqp, nsq::Content};
 
 use self::{
+    exclusive::Links,
+    handover::Handovers,
     late::LateWork,
     marks::Marks,
     plan::{Part, Role},
@@ -47,7 +55,10 @@ use self::{
 
 pub use self::{
     check::{PublishCheck, SizeLimit},
+    exclusive::{Link, OnGap},
+    handover::HANDOVER_PATH,
     marks::ORIGIN,
+    pending::{Accepted, Pending},
     plan::stores,
 };
 
@@ -65,6 +76,8 @@ pub enum PublishKind {
     Queue,
     /// The same for a FIFO queue, which only its home may store, and which a publish does not create.
     FifoQueue,
+    /// Like a batch, for a publisher who is told which messages are [unrouted](Accepted::unrouted).
+    Returnable,
     /// Dead letters, which must end up somewhere: a topic that only routes stores those that no route takes.
     Moved,
 }
@@ -77,27 +90,6 @@ pub struct PublishTerms {
     pub(crate) charge: Charge,
     /// See [`Publisher::measured`](crate::Publisher::measured).
     pub(crate) is_measured: bool,
-}
-
-/// What has become of a publish.
-#[derive(Debug, Default)]
-pub struct Accepted {
-    /// Where its own topic has each message, if the [kind](PublishKind) asks for that. Empty if that topic only routes.
-    pub places: Vec<Place>,
-    /// How many nodes have them, if that is fewer than wanted.
-    pub too_few_copies: Option<usize>,
-    /// How many other topics store any of them, if its own is routed.
-    pub targets: Option<usize>,
-}
-
-/// A publish that is on its way. It goes on if this is dropped.
-#[derive(Debug, Default)]
-pub struct Pending {
-    /// The commits of this node that it waits for.
-    pub tickets: Vec<Ticket>,
-    /// What else it waits for, with the bytes that it holds in memory until then.
-    pub forwarded: Option<(Forwarded, usize)>,
-    published: Accepted,
 }
 
 /// A publisher that does not wait for one response before its next publish.
@@ -119,6 +111,10 @@ pub struct PublishRouter {
     max_routed: usize,
     size_limit: SizeLimit,
     late: LateWork,
+    links: Links,
+    handovers: Handovers,
+    /// Tells this start of the node from others.
+    start: u64,
 }
 
 /// Where a topic takes publishes.
@@ -153,6 +149,9 @@ impl PublishRouter {
             max_routed: limits.max_routed,
             size_limit: SizeLimit::new(limits.max_msg_size),
             late: LateWork::default(),
+            links: Links::default(),
+            handovers: Handovers::default(),
+            start: broker.clock().timestamp().unsigned_abs(),
         })
     }
 
@@ -183,6 +182,9 @@ impl PublishRouter {
             let check = if is_measured { self.check(topic).of_any_size() } else { self.check(topic) };
             check.messages(messages.clone().map(|(content, _)| content))?;
         }
+        if let Some(node) = amqp::node_of(topic.as_str()) {
+            return Ok(self.publish_at(NodeId::new(node), topic, kind, &Vec::from_iter(messages), pipeline));
+        }
         let own = match kind {
             PublishKind::FifoQueue => Destination::Home(topic.clone()),
             _ => self.destination(topic, charge)?,
@@ -209,6 +211,36 @@ impl PublishRouter {
         Ok(pending)
     }
 
+    /// Publish to an exclusive queue of a node.
+    fn publish_at(
+        self: &Arc<Self>,
+        node: NodeId,
+        queue: &TopicName,
+        kind: PublishKind,
+        messages: &[Message<'_>],
+        pipeline: Option<&mut Pipeline>,
+    ) -> Pending {
+        let all = Vec::from_iter(0..messages.len());
+        let mut pending = Pending { needs_taker: kind != PublishKind::Returnable, ..Pending::default() };
+        pending.published.unrouted.clone_from(&all);
+        let parts = [(node, vec![(queue.clone(), all)])].into();
+        self.hand_over(parts, messages, pipeline.as_deref().map(|it| &it.signal), &mut pending);
+        pending
+    }
+
+    /// A publish whose outcome follows from its `tickets` and what is `forwarded`, for a protocol that looks at nothing else.
+    pub fn plain(self: &Arc<Self>, pending: Pending) -> Pending {
+        if pending.is_plain() {
+            return pending;
+        }
+        let (bytes, router, (respond, response)) = (pending.bytes(), Arc::clone(self), Forwarded::channel());
+        self.env.spawn.spawn(Box::pin(async move {
+            // The publisher may have hung up.
+            let _ = respond.send(pending.durable(&router.broker).await.map(Stored::from));
+        }));
+        Pending { forwarded: Some((response, bytes)), ..Pending::default() }
+    }
+
     fn publish_in_parts(
         self: &Arc<Self>,
         own: Destination,
@@ -221,9 +253,12 @@ impl PublishRouter {
         let marked = origins.as_ref().map(|origins| origins.on(messages));
         let messages = marked.as_deref().unwrap_or(messages);
 
-        let plan = self.plan(own, kind, charge, messages)?;
+        let mut plan = self.plan(own, kind, charge, messages)?;
         let mut pending = Pending::default();
         pending.published.targets = plan.targets;
+        pending.published.unrouted = std::mem::take(&mut plan.unrouted);
+        let signal = pipeline.as_deref().map(|it| &it.signal);
+        self.hand_over(std::mem::take(&mut plan.for_nodes), messages, signal, &mut pending);
 
         if plan.parts.iter().any(Part::has_home) || pipeline.as_deref().is_some_and(Pipeline::is_busy) {
             pending.forwarded = Some(self.spawn_steps(plan, messages, timestamp, pipeline));
@@ -303,6 +338,13 @@ impl PublishRouter {
     }
 }
 
+impl PublishTerms {
+    /// For messages that have passed the [`SizeLimit`] as their protocol counts it, or that are only moved.
+    pub const fn measured(kind: PublishKind, charge: Charge) -> Self {
+        Self { kind, charge, is_measured: true }
+    }
+}
+
 impl From<PublishKind> for PublishTerms {
     fn from(kind: PublishKind) -> Self {
         Self { kind, charge: Charge::Publish, is_measured: false }
@@ -312,7 +354,7 @@ impl From<PublishKind> for PublishTerms {
 impl PublishKind {
     const fn mode(self) -> Mode {
         match self {
-            Self::Batch | Self::Moved => Mode::Together,
+            Self::Batch | Self::Returnable | Self::Moved => Mode::Together,
             Self::Numbered | Self::Queue => Mode::Each,
             Self::FifoQueue => Mode::Fifo,
         }
@@ -348,35 +390,5 @@ impl Pipeline {
     /// Whether a publish that was stored at once could overtake an earlier one.
     pub fn is_busy(&self) -> bool {
         self.latest.as_ref().is_some_and(|turn| !turn.is_over())
-    }
-}
-
-impl Pending {
-    /// Wait until the messages are as durable as their topics promise.
-    pub(crate) async fn durable(self, broker: &Broker) -> Result<Accepted, Refused> {
-        let Self { tickets, forwarded, mut published } = self;
-        for ticket in tickets {
-            broker.settled(ticket).await?;
-            published.note_copies(broker.commits().too_few_copies(ticket));
-        }
-        if let Some((response, _)) = forwarded {
-            let stored = response.await?;
-            published.places.extend(stored.places);
-            published.note_copies(stored.too_few_copies);
-        }
-        Ok(published)
-    }
-}
-
-impl Accepted {
-    /// The part with the fewest copies counts.
-    fn note_copies(&mut self, too_few: Option<usize>) {
-        self.too_few_copies = self.too_few_copies.into_iter().chain(too_few).min();
-    }
-}
-
-impl From<Accepted> for Stored {
-    fn from(Accepted { places, too_few_copies, .. }: Accepted) -> Self {
-        Self { places, too_few_copies }
     }
 }

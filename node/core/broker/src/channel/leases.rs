@@ -11,6 +11,7 @@ use bruit_delivery::{
     queued_at::QueuedAt,
 };
 use bruit_journal::Held;
+use bruit_wire::amqp::is_exclusive;
 
 use super::{Channel, ChannelCore};
 
@@ -113,7 +114,9 @@ impl Channel {
 
     /// Whether it delivers nothing, because another server may know more or is about to take over.
     pub(super) fn is_held_back(&self) -> bool {
-        self.shared.holds_back.load(Relaxed) || self.is_handing_over()
+        // No other node has served an exclusive queue.
+        let may_be_behind = self.shared.holds_back.load(Relaxed) && !is_exclusive(self.topic.name().as_str());
+        may_be_behind || self.is_handing_over()
     }
 
     /// Begin to hand this channel over, or go on serving it.

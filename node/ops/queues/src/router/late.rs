@@ -38,10 +38,10 @@ use tokio::{
 };
 
 use super::{
-    Message, PublishRouter,
+    Message, Pending, PublishRouter,
     marks::{KEPT, Marks},
     owned::Owned,
-    plan::{Plan, stores, unrouted},
+    plan::{Plan, stores, take_for_nodes, unrouted},
     steps::InLine,
 };
 
@@ -203,7 +203,7 @@ impl PublishRouter {
     }
 
     /// Go on as far as the targets allow. Return what is left. A source that is stuck holds up no other.
-    async fn catch_up(&self, CatchUp { routes, mut sources }: CatchUp) -> Option<CatchUp> {
+    async fn catch_up(self: &Arc<Self>, CatchUp { routes, mut sources }: CatchUp) -> Option<CatchUp> {
         let mut obstacle = None;
         for (topic, numbers) in &mut sources {
             let mut copies = 0;
@@ -233,7 +233,7 @@ impl PublishRouter {
 
     /// Route the first few of the messages with these `numbers`, and take them off. Return how many copies that has made.
     async fn route_page(
-        &self,
+        self: &Arc<Self>,
         topic: &Topic,
         numbers: &mut Range<u64>,
         routes: &LateRoutes,
@@ -303,35 +303,35 @@ impl PublishRouter {
     /// Store messages in the topics that they reach now, and did not reach by the routes `before`. Return the number of copies,
     /// and how many of the messages, from the first on, are in any target then.
     async fn copy_missed(
-        &self,
+        self: &Arc<Self>,
         source: &TopicName,
         messages: &[Message<'_>],
         before: &Policies,
     ) -> Result<(usize, usize), Refused> {
         let policies = self.broker.policies();
-        let reached = self.reach(&policies, source, messages)?;
+        let mut reached = self.reach(&policies, source, messages)?;
+        let routed = unrouted(&reached).first().copied().unwrap_or(messages.len());
         let earlier =
             before.route_within(source, messages.iter().map(|(content, _)| *content), |_| false, usize::MAX);
         let earlier = BTreeMap::from_iter(earlier.into_iter().flatten().map(|it| (it.topic, it.messages)));
 
-        let mut parts = Vec::new();
-        for target in reached[1..].iter().filter(|it| it.stores) {
+        for target in &mut reached[1..] {
             let had = earlier.get(target.topic).map_or(&[][..], Vec::as_slice);
-            let missed =
-                Vec::from_iter(target.messages.iter().copied().filter(|it| had.binary_search(it).is_err()));
-            if !missed.is_empty() {
-                parts.push(self.copy_to(target.topic, missed, messages)?);
-            }
+            target.messages.retain(|it| had.binary_search(it).is_err());
         }
+        reached.retain(|it| it.by.is_some() && it.stores && !it.messages.is_empty());
+        let for_nodes = take_for_nodes(&mut reached);
+        let parts = reached.into_iter().map(|it| self.copy_to(it.topic, it.messages, messages));
+        let parts = parts.collect::<Result<Vec<_>, _>>()?;
         self.check_room(&parts, messages, Admit::Owed)?;
         self.take_steps(&parts, messages, Admit::Owed, InLine::default()).await?;
+        self.hand_over(for_nodes, messages, None, &mut Pending::default());
 
-        let copies = parts.iter().map(|part| part.indexes.len()).sum();
-        Ok((copies, unrouted(&reached).first().copied().unwrap_or(messages.len())))
+        Ok((parts.iter().map(|part| part.indexes.len()).sum(), routed))
     }
 
     /// Route the publishes in memory that came up to the timestamp `missed_until`, and forget those that are old.
-    async fn route_recent(&self, missed_until: i64) {
+    async fn route_recent(self: &Arc<Self>, missed_until: i64) {
         loop {
             let Some(oldest) = self.late.recent.lock().publishes.front().cloned() else { return };
             if oldest.timestamp <= missed_until {

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use bruit_policy::MESSAGE_OVERHEAD;
 use bruit_wire::nsq::{Content, Headers};
+use serde::{Deserialize, Serialize};
 
 use super::Message;
 
+#[derive(Serialize, Deserialize)]
 pub(super) struct Owned {
     bytes: Vec<u8>,
     /// For each one: the lengths of its headers and its body, and its delay.
@@ -19,6 +21,13 @@ impl Owned {
             |(content, delay): &Message<'_>| (content.headers.as_bytes().len(), content.body.len(), *delay);
         let pieces = Vec::from_iter(messages.iter().flat_map(|(it, _)| [it.headers.as_bytes(), it.body]));
         Self { bytes: pieces.concat(), shapes: messages.iter().map(shape).collect() }
+    }
+
+    /// Whether the lengths add up, which those from another node may not.
+    pub(super) fn is_whole(&self) -> bool {
+        let left =
+            |left: usize, (headers, body, _): &(_, _, _)| left.checked_sub(*headers)?.checked_sub(*body);
+        self.shapes.iter().try_fold(self.bytes.len(), left) == Some(0)
     }
 
     pub(super) fn messages(&self) -> Vec<Message<'_>> {

@@ -1,21 +1,26 @@
 //! Decides which topics get which messages of a publish. Nothing is stored yet.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_broker::{Admit, Broker, Charge, millis};
 use bruit_cluster::MeshHandle;
+use bruit_gossip::{Name, NodeId};
 use bruit_homes::Mode;
 use bruit_journal::admission::Refused;
-use bruit_policy::{Policies, Reached, TARGETS_MAX, TooWide};
-use bruit_wire::{TopicName, human::grouped, refusal::Code};
+use bruit_policy::{Policies, Reached, Route, TARGETS_MAX, TooWide, When};
+use bruit_wire::{TopicName, amqp, human::grouped, refusal::Code};
 
-use super::{Destination, Message, PublishKind, PublishRouter};
+use super::{Destination, Message, PublishKind, PublishRouter, exclusive::Targets};
 
 pub(super) struct Plan {
     pub(super) source: TopicName,
     /// Those by which it was made.
     pub(super) policies: Arc<Policies>,
     pub(super) parts: Vec<Part>,
+    /// What may be for the exclusive queues of each node.
+    pub(super) for_nodes: BTreeMap<NodeId, Targets>,
+    /// The messages that none of the `parts` takes for good.
+    pub(super) unrouted: Vec<usize>,
     /// See [`Accepted::targets`](super::Accepted::targets).
     pub(super) targets: Option<usize>,
 }
@@ -44,6 +49,7 @@ pub(super) enum Role {
 /// Whether a topic stores what reaches it. One with channels always does, since their consumers wait for it.
 pub fn stores(broker: &Broker, mesh: &MeshHandle, policies: &Policies, topic: &TopicName) -> bool {
     policies.stores(topic.as_str())
+        || amqp::node_of(topic.as_str()).is_some()
         || broker.topic(topic.as_str()).is_some_and(|topic| !topic.channels().is_empty())
         || !mesh.view().channels(topic.as_str()).is_empty()
 }
@@ -64,13 +70,15 @@ impl PublishRouter {
             // Also if it only routes.
             topic.check_quotas(charge)?;
         }
-        let reached = self.reach(&policies, &source, messages)?;
+        let mut reached = self.reach(&policies, &source, messages)?;
+        let dropped = unrouted(&reached).len();
+        let for_nodes = take_for_nodes(&mut reached);
 
         let is_queue = matches!(kind, PublishKind::Queue | PublishKind::FifoQueue);
-        let (stored, dropped) = match kind {
-            _ if is_queue || reached[0].stores => (Vec::from_iter(0..messages.len()), 0),
-            PublishKind::Moved => (unrouted(&reached), 0),
-            _ => (Vec::new(), unrouted(&reached).len()),
+        let (stored, unrouted, dropped) = match kind {
+            _ if is_queue || reached[0].stores => (Vec::from_iter(0..messages.len()), Vec::new(), 0),
+            PublishKind::Moved => (unrouted(&reached), Vec::new(), 0),
+            _ => (Vec::new(), unrouted(&reached), dropped),
         };
         let mut parts = Vec::new();
         if !stored.is_empty() {
@@ -110,7 +118,8 @@ impl PublishRouter {
 
         self.count_dropped(&source, dropped);
         let targets = parts.iter().filter(|part| part.role == Role::Target).count();
-        Ok(Plan { parts, targets: policies.is_routed(source.as_str()).then_some(targets), source, policies })
+        let targets = policies.is_routed(source.as_str()).then_some(targets + for_nodes.len());
+        Ok(Plan { parts, for_nodes, unrouted, targets, source, policies })
     }
 
     /// Whether the topics without a home would take their parts.
@@ -137,7 +146,8 @@ impl PublishRouter {
     ) -> Result<Vec<Reached<'a>>, Refused> {
         let contents = messages.iter().map(|(content, _)| *content);
         let is_storing = |topic: &TopicName| stores(&self.broker, &self.mesh, policies, topic);
-        policies.route_within(source, contents, is_storing, self.max_routed).map_err(|too_wide| {
+        let reached = policies.route_within(source, contents, is_storing, self.max_routed);
+        let mut reached = reached.map_err(|too_wide| {
             let (limit, refusal) = match too_wide {
                 TooWide::Topics => {
                     (format!("{} topics", grouped(TARGETS_MAX as f64)), Code::TooManyCopies.into())
@@ -151,7 +161,24 @@ impl PublishRouter {
             let why =
                 format!("the routes of {source} would copy this publish to more than {limit}: {advice}");
             Refused::coded(refusal, &why)
-        })
+        })?;
+        reached.retain(|it| !it.by.is_some_and(|route| self.is_left_over(route)));
+        Ok(reached)
+    }
+
+    /// Whether a route is the binding of an AMQP queue that has been deleted since. It is about to be unset, and must not make a
+    /// topic without consumers meanwhile. A later binding shows that the queue is back, even if this node has yet to hear of that.
+    pub fn is_left_over(&self, route: &Route) -> bool {
+        if !matches!(route.when, When::Bound(_)) {
+            return false;
+        }
+        let view = self.mesh.view();
+        if !view.channel_was_deleted(route.target.as_str(), amqp::CHANNEL) {
+            return false;
+        }
+        let (policy, queue) = (route.to_policy(), Name::channel(route.target.clone(), amqp::channel()));
+        view.policy(&policy.pattern, &policy.key)
+            .is_none_or(|it| it.set_ms <= view.last_deletion(&queue).ms())
     }
 
     pub(super) fn copy_to(
@@ -168,6 +195,8 @@ impl PublishRouter {
         if dropped > 0
             && let Some(topic) = self.broker.topic(source.as_str())
             && topic.count_unrouted(dropped as u64)
+            // An exchange without a binding is nothing to warn of.
+            && amqp::Kind::of(source.as_str()) != Some(amqp::Kind::Exchange)
         {
             tracing::warn!(
                 count = topic.stats().unrouted_count,
@@ -204,6 +233,20 @@ fn shares_quotas(policies: &Policies, target: &TopicName, source: &TopicName) ->
     policies
         .quotas_of(target.as_str())
         .all(|quota| policies.quotas_of(source.as_str()).any(|own| own == quota))
+}
+
+/// Take out the targets that stand for exclusive queues.
+pub(super) fn take_for_nodes(reached: &mut Vec<Reached<'_>>) -> BTreeMap<NodeId, Targets> {
+    let mut parts = BTreeMap::<_, Targets>::new();
+    reached.retain_mut(|it| {
+        let Some(node) = amqp::node_of(it.topic.as_str()).filter(|_| it.by.is_some()) else { return true };
+        parts
+            .entry(NodeId::new(node))
+            .or_default()
+            .push((it.topic.clone(), std::mem::take(&mut it.messages)));
+        false
+    });
+    parts
 }
 
 /// The indexes of the messages that no topic but their own would store.
