@@ -332,6 +332,12 @@ impl Pulls {
         fates
     }
 
+    /// Wait until the owners of these messages have had all that was [settled](Self::settle) so far, or do not respond.
+    pub async fn flush(&self, queue: &Queue, via: Via, receipts: &[Receipt]) {
+        let answer = Answer::new(queue, via, Outcome::Finish);
+        self.confirm_sent(answer, receipts, &mut vec![Fate::Sent; receipts.len()]).await;
+    }
+
     /// Wait for the owners of the answers that are [`Fate::Sent`], and mark those as done that they confirm.
     async fn confirm_sent(&self, answer: Answer<'_>, receipts: &[Receipt], fates: &mut [Fate]) {
         if !fates.contains(&Fate::Sent) {

@@ -33,8 +33,6 @@ use crate::{Fate, Issuer, Leased, Pull, receipt::Receipt};
 
 /// Most messages in flight. Further pulls wait, as they do in Amazon SQS.
 const LEASES_MAX: u64 = 120_000;
-/// A consumer leaves its channel after this long without a request and without a message in flight.
-const IDLE_MAX: Duration = Duration::from_secs(60);
 /// How long even a pull that does not wait gives other nodes to offer a message.
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 /// The same while links are opening, or messages are known to be on their way.
@@ -56,6 +54,8 @@ pub(crate) struct PullConsumer {
     turn: tokio::sync::Mutex<()>,
     /// Tells the first request to look again.
     changed: Notify,
+    /// Told when the last request has gone.
+    unwanted: Notify,
 }
 
 struct State {
@@ -92,6 +92,7 @@ impl PullConsumer {
             state,
             turn: Default::default(),
             changed: Notify::new(),
+            unwanted: Notify::new(),
         })
     }
 
@@ -138,8 +139,8 @@ impl PullConsumer {
         Room { consumer: Arc::clone(self), messages }
     }
 
-    /// Follow the channel until it is deleted or nobody uses the consumer any more, and then leave.
-    pub(crate) async fn run(&self) {
+    /// Follow the channel until it is deleted or nobody has used the consumer for `idle_max`, and then leave.
+    pub(crate) async fn run(&self, idle_max: Duration) {
         let mut closed = pin!(poll_fn(|cx| {
             self.client.signal.register(cx);
             let state = self.state.lock();
@@ -153,13 +154,21 @@ impl PullConsumer {
             select! {
                 biased;
                 () = &mut closed => return self.leave(&mut self.state.lock()),
-                () = sleep(IDLE_MAX / 4) => {}
+                () = self.next_look(idle_max) => {}
             }
             let mut state = self.state.lock();
-            if self.is_idle(&state) && state.last_used.elapsed() >= IDLE_MAX {
+            if self.is_idle(&state) && state.last_used.elapsed() >= idle_max {
                 return self.leave(&mut state);
             }
         }
+    }
+
+    /// Wait until it may have become idle. Thousands of consumers may each have a request that waits for hours.
+    async fn next_look(&self, idle_max: Duration) {
+        if self.state.lock().wanted > 0 {
+            self.unwanted.notified().await;
+        }
+        sleep(idle_max / 4).await;
     }
 
     /// Return whether it has left.
@@ -430,6 +439,9 @@ impl Drop for Request {
         }
         let mut state = self.consumer.state.lock();
         state.wanted -= self.pull.messages;
+        if state.wanted == 0 {
+            self.consumer.unwanted.notify_one();
+        }
         state.last_used = Instant::now();
         self.consumer.look_again(&state);
     }

@@ -30,7 +30,7 @@ use bruit_gossip::NodeId;
 use bruit_journal::admission::Refused;
 use bruit_policy::LEASE_MAX;
 use bruit_relay::{Bookmark, NotSubscribed, Reach, Relays};
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, amqp};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -47,6 +47,15 @@ pub use self::{
 
 /// Most consumers of this kind on a node.
 const CONSUMERS_MAX: usize = 10_000;
+/// A consumer leaves its channel after this long without a request and without a message in flight.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// The same for AMQP, whose `x-expires` waits for that. It only has to bridge the time between two gets.
+const AMQP_IDLE_MAX: Duration = Duration::from_millis(500);
+
+/// How long a consumer of AMQP has for a message unless a policy says otherwise, in ms. It is RabbitMQ's default.
+pub const AMQP_TIMEOUT: u32 = 1_800_000;
+/// Its lease is this much longer, so that the node closes its AMQP channel before another consumer gets the message.
+pub const AMQP_MARGIN: u32 = 5_000;
 
 /// A channel of a topic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
@@ -63,6 +72,9 @@ pub enum Via {
     Pull,
     #[display("push")]
     Push,
+    /// Its consumers create nothing, and say when they go.
+    #[display("amqp")]
+    Amqp,
 }
 
 /// A request for messages.
@@ -94,7 +106,7 @@ pub enum PullError {
     #[error(transparent)]
     Refused(#[from] Refused),
     #[error(
-        "this node already serves {CONSUMERS_MAX} channels over HTTP: use another node, or an NSQ client"
+        "this node already serves {CONSUMERS_MAX} channels over HTTP and AMQP: use another node, or an NSQ client"
     )]
     TooManyChannels,
     #[error("the channel has as many consumers as --max-channel-consumers allows")]
@@ -199,6 +211,9 @@ impl Pulls {
     ) -> Result<Vec<Leased>, PullError> {
         debug_assert!(pull.messages > 0 && pull.bytes > 0, "it would wait in vain");
         if let Some(barrier) = self.barrier.get().and_then(|barrier| barrier(queue)) {
+            if via == Via::Amqp {
+                return Err(PullError::Deleted);
+            }
             barrier.await?;
         }
         let (request, created) = self.with_consumer((queue.clone(), via), None, |it| it.request(pull))?;
@@ -215,6 +230,17 @@ impl Pulls {
     /// This node cannot consume the channel now.
     pub fn renew(self: &Arc<Self>, queue: &Queue) -> Result<(), PullError> {
         self.with_consumer((queue.clone(), Via::Pull), None, PullConsumer::renewed).map(drop)
+    }
+
+    /// Subscribe to a channel that exists, and take no message.
+    ///
+    /// # Errors
+    /// This node cannot consume the channel now.
+    pub fn subscribe_existing(self: &Arc<Self>, queue: &Queue, via: Via) -> Result<(), PullError> {
+        if self.barrier.get().is_some_and(|barrier| barrier(queue).is_some()) {
+            return Err(PullError::Deleted);
+        }
+        self.with_consumer((queue.clone(), via), None, PullConsumer::renewed).map(drop)
     }
 
     /// Use a consumer, which may have to be made first. `enter` returns `None` for one that has left.
@@ -237,9 +263,13 @@ impl Pulls {
 
         let (pulls, running) = (Arc::clone(self), Arc::clone(&consumer));
         // On the thread of the requests, so that passing a call on to them wakes no other thread.
-        let thread = if key.1 == Via::Pull { self.env.requests() } else { Arc::clone(&self.env.background) };
+        let (thread, idle_max) = match key.1 {
+            Via::Pull => (self.env.requests(), IDLE_MAX),
+            Via::Push => (Arc::clone(&self.env.background), IDLE_MAX),
+            Via::Amqp => (Arc::clone(&self.env.spawn), AMQP_IDLE_MAX),
+        };
         thread.spawn(Box::pin(async move {
-            running.run().await;
+            running.run(idle_max).await;
             pulls.forget(&key, &running);
         }));
         Ok((enter(&consumer).ok_or(PullError::Deleted)?, created))
@@ -256,9 +286,11 @@ impl Pulls {
             broker.connections().connect(format!("{via}:{queue}"), self.host.clone(), self.env.wall.now());
         client.stands_for(&via.to_string(), &self.host, &self.place.region, &self.place.zone);
         client.locate(&self.place, &self.place.region, &self.place.zone, false);
-        client.msg_timeout.store(self.usual_lease, Relaxed);
+        let lease = if via == Via::Amqp { AMQP_TIMEOUT + AMQP_MARGIN } else { self.usual_lease };
+        client.msg_timeout.store(lease, Relaxed);
         client.gives_receipts.store(true, Relaxed);
-        let subscribed = self.relays.resume(&client, (&queue.topic, &queue.channel), Reach::Mesh, bookmark);
+        let reach = if amqp::is_exclusive(queue.topic.as_str()) { Reach::ThisNode } else { Reach::Mesh };
+        let subscribed = self.relays.resume(&client, (&queue.topic, &queue.channel), reach, bookmark);
         let (subscription, created) = subscribed.map_err(|why| {
             broker.connections().disconnect(&client);
             match why {
