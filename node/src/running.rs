@@ -3,6 +3,7 @@
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_access::auth::Auth;
+use bruit_amqp::Amqp;
 use bruit_broker::{Broker, Tasks};
 use bruit_cluster::{Choice, MeshHandle, MeshReady, Namesake, policies};
 use bruit_config::{Config, NSQ_VERSION, Options, Ports, Role};
@@ -18,7 +19,7 @@ use bruit_journal::RecoveryReport;
 use bruit_layers::{TlsAcceptor, TlsRequired, follow_certificate};
 use bruit_lookupd::Registry;
 use bruit_monitor::{health, statsd};
-use bruit_nsq::{Parts, ServerFacts, serve};
+use bruit_nsq::ServerFacts;
 use bruit_parts::NodeParts;
 use bruit_queues::Queues;
 use bruit_replication::{
@@ -209,6 +210,7 @@ pub(crate) enum Cause {
 pub(crate) struct Running {
     deliveries: Deliveries,
     pub(crate) queues: Arc<Queues>,
+    amqp: Amqp,
     pub(crate) tasks: Tasks,
     /// Resolve when the HTTP listeners have ended.
     served: Vec<oneshot::Receiver<()>>,
@@ -305,9 +307,10 @@ pub(crate) async fn start(
     let state = HttpState::new(figures, lookups, ports);
     let queues = Arc::clone(&state.as_ref().queues);
     queues.router.keep_always(options.keep_routed);
+    let amqp = Amqp::start(&queues, facts.acceptor.clone(), &exiting);
     let (peers, served) = serve_http(http, state, gatekeeper, &exiting).await;
     deliveries.declarer.begin(&queues);
-    let port_exit = tcp.map(|tcp| serve_tcp(tcp, &queues, facts, &exiting));
+    let port_exit = tcp.map(|tcp| client_port::serve(tcp, &queues, facts, amqp.clone(), &exiting));
     let says = Ready {
         tcp_address,
         http_address,
@@ -323,6 +326,7 @@ pub(crate) async fn start(
     let node = Running {
         deliveries,
         queues,
+        amqp,
         tasks,
         served,
         parted,
@@ -347,16 +351,6 @@ async fn open_auth(
 ) -> Result<Option<Arc<Auth>>, RunError> {
     let options = options.auth(Some(config.data_path.clone()));
     Ok(Auth::open(&config.auth, &options, config.tls.root_ca.as_deref(), env, exiting.clone()).await?)
-}
-
-/// Serve NSQ's clients until the node exits. Their port stays open while the result is kept.
-fn serve_tcp(tcp: Box<dyn Listener>, queues: &Queues, facts: Arc<ServerFacts>, exiting: &Exiting) -> Exit {
-    let NodeParts { env, broker, relays, mesh, homes, .. } = queues.node().clone();
-    let (port_exit, port_exiting) = exit::channel();
-    let tcp = client_port::keep_open(tcp, &env, exiting.clone(), port_exiting);
-    let (parts, router) = (Parts { broker, relays, mesh, homes }, Arc::clone(&queues.router));
-    env.spawn.spawn(Box::pin(serve(tcp, parts, router, facts, env.clone(), exiting.clone())));
-    port_exit
 }
 
 /// Start the tasks that serve no client.
@@ -407,6 +401,7 @@ impl Running {
         let Self {
             deliveries,
             queues,
+            amqp,
             mut tasks,
             served,
             parted: [gossiped, parted @ ..],
@@ -423,6 +418,7 @@ impl Running {
         let died = cause == Cause::Died;
         let mut stop = (cause == Cause::Told).then(|| replication.begin_stop(config.stop_timeout));
         if !died {
+            amqp.stop().await;
             queues.stop_moving().await;
             homes.hand_over().await;
         }

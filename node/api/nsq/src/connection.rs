@@ -24,7 +24,7 @@ use bruit_access::places::Place;
 use bruit_broker::{Broker, Topic, millis};
 use bruit_cluster::MeshHandle;
 use bruit_delivery::{client::Client, queue::delivery::Want};
-use bruit_env::{AlignedBuf, Conn, exit::Exit};
+use bruit_env::{AlignedBuf, BoxFut, Conn, Ends, exit::Exit};
 use bruit_layers::Layered;
 use bruit_queues::{Pipeline, PublishRouter};
 use bruit_relay::{Relays, Subscription};
@@ -83,8 +83,18 @@ enum End {
     Close,
     /// An error frame was sent: give the client time to read it.
     Linger,
-    /// The caller is another node, which opens a trunk.
+    /// The caller speaks something else.
+    Other(Other),
+}
+
+/// What else comes on the clients' port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Other {
+    /// Another node opens a trunk.
     Trunk,
+    Amqp,
+    /// NSQ's clients begin without TLS, so this is `amqps://`.
+    AmqpOverTls,
 }
 
 /// The parts of a node that clients use.
@@ -94,7 +104,11 @@ pub struct Parts {
     pub relays: Arc<Relays>,
     pub mesh: MeshHandle,
     pub homes: Arc<bruit_homes::Homes>,
+    pub amqp: ServeAmqp,
 }
+
+/// Serves a connection that speaks AMQP, over TLS if the flag says so. It keeps the place until it has ended.
+pub type ServeAmqp = Arc<dyn Fn((Conn, Ends), bool, Arc<Place>) -> BoxFut<'static, ()> + Send + Sync>;
 
 #[derive(derive_more::Debug)]
 #[debug("Connection {{ client: {client:?}, .. }}")]
@@ -140,7 +154,7 @@ struct Connection {
     ending: bool,
 }
 
-/// Serve a connection until it ends. If the caller turns out to be another node, return the connection instead.
+/// Serve a connection until it ends. If the caller turns out to speak something else, return the connection instead.
 pub(super) async fn run(
     Parts { broker, relays, mesh, .. }: Parts,
     router: Arc<PublishRouter>,
@@ -149,7 +163,7 @@ pub(super) async fn run(
     facts: Arc<ServerFacts>,
     seed: u64,
     (conn, address): (Conn, ClientAddress),
-) -> Option<Conn> {
+) -> Option<(Other, Conn)> {
     let authorization = Authorization::new(&facts, address);
     let session = Session::new(Arc::clone(&facts), authorization.is_trusted());
     client.msg_timeout.store(clamp(session.msg_timeout), Ordering::Relaxed);
@@ -190,12 +204,13 @@ pub(super) async fn run(
         ending: false,
     };
     let end = std::future::poll_fn(|cx| connection.poll(cx)).await;
-    let trunk = (end == Ok(End::Trunk)).then(|| connection.take_trunk());
+    let other =
+        if let Ok(End::Other(other)) = end { Some((other, connection.take_socket(other))) } else { None };
     connection.leave();
     if end == Ok(End::Linger) {
         connection.linger().await;
     }
-    trunk
+    other
 }
 
 impl Connection {
@@ -217,8 +232,10 @@ impl Connection {
             let mut progressed = self.hear(cx);
             if !self.ending {
                 let Ok(read) = self.read(cx) else { return Poll::Ready(Err(())) };
-                if !self.opened && self.input.starts_with(&trunk::MAGIC) {
-                    return Poll::Ready(Ok(End::Trunk));
+                if !self.opened
+                    && let Some(other) = self.input.first_chunk().and_then(|it| self.other_protocol(it))
+                {
+                    return Poll::Ready(Ok(End::Other(other)));
                 }
                 progressed |= read;
                 reads += usize::from(read);
@@ -246,10 +263,22 @@ impl Connection {
         self.check_time(cx)
     }
 
-    /// Take the socket, with whatever was read after the magic.
-    fn take_trunk(&mut self) -> Conn {
+    /// What a connection that begins with these bytes is, unless it is left to NSQ.
+    fn other_protocol(&self, magic: &[u8; 4]) -> Option<Other> {
+        match magic {
+            &trunk::MAGIC => Some(Other::Trunk),
+            b"AMQP" => Some(Other::Amqp),
+            // A TLS record with a handshake.
+            [0x16, 0x03, ..] if self.facts.acceptor.is_some() => Some(Other::AmqpOverTls),
+            _ => None,
+        }
+    }
+
+    /// Take the socket, with whatever was read. A trunk begins after its magic.
+    fn take_socket(&mut self, other: Other) -> Conn {
         let Conn { reader, writer } = std::mem::take(&mut self.conn);
-        let read_ahead = io::Cursor::new(self.input.split_off(trunk::MAGIC.len()));
+        let from = if other == Other::Trunk { trunk::MAGIC.len() } else { 0 };
+        let read_ahead = io::Cursor::new(self.input.split_off(from));
         Conn { reader: Box::new(AsyncReadExt::chain(read_ahead, reader)), writer }
     }
 

@@ -11,4 +11,8 @@ mod outbox;
 mod session;
 
 pub use self::session::{Identified, Session};
-pub use self::{connection::Parts, listener::serve, session::ServerFacts};
+pub use self::{
+    connection::{Parts, ServeAmqp},
+    listener::serve,
+    session::ServerFacts,
+};

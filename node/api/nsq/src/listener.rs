@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{
-    connection::{self, Parts},
+    connection::{self, Other, Parts},
     session::ServerFacts,
 };
 
@@ -49,13 +49,24 @@ pub async fn serve(
         let mut seed = [0; 8];
         env.entropy.fill(&mut seed);
         let (mesh, parts, facts) = (parts.mesh.clone(), parts.clone(), Arc::clone(&facts));
-        let router = Arc::clone(&router);
+        let (router, amqp) = (Arc::clone(&router), Arc::clone(&parts.amqp));
         env.spawn.spawn(Box::pin(async move {
             let seed = u64::from_le_bytes(seed);
+            let serving = async {
+                let socket = (conn, client_of(ends));
+                let (client, held) = (Arc::clone(&client), Arc::clone(&place));
+                match connection::run(parts, router, client, held, facts, seed, socket).await? {
+                    (Other::Trunk, conn) => return Some(conn),
+                    (other, conn) => {
+                        amqp((conn, ends), other == Other::AmqpOverTls, Arc::clone(&place)).await
+                    }
+                }
+                None
+            };
             let trunk = tokio::select! {
                 biased;
                 () = async { Box::pin(close_without(&place, turn, &client)).await }, if is_shared => None,
-                trunk = connection::run(parts, router, Arc::clone(&client), Arc::clone(&place), facts, seed, (conn, client_of(ends))) => trunk,
+                trunk = serving => trunk,
             };
             // Without a place, nothing would limit such handshakes. A node that is refused uses QUIC.
             if let Some(conn) = trunk.filter(|_| place.is_held())

@@ -15,7 +15,6 @@ use bruit_wire::{
     ChannelName, MessageId, TopicName,
     nsq::{self, ClientError, Command, Content, Decoded, FrameType, MAGIC_V2},
     relay::GiveBack,
-    trunk,
 };
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -122,7 +121,7 @@ impl Connection {
 
     /// Check the first four bytes, and return their number. `None` if they are incomplete or not a client's.
     fn open(&mut self, bytes: &[u8]) -> Option<usize> {
-        let magic = bytes.first_chunk().filter(|magic| **magic != trunk::MAGIC)?;
+        let magic = bytes.first_chunk().filter(|magic| self.other_protocol(*magic).is_none())?;
         if *magic != MAGIC_V2 {
             self.fail(&ClientError::bad_protocol());
             return None;
@@ -197,6 +196,9 @@ impl Connection {
     /// Stage a message, together with the publishes to the same topic that have already been read after it: one
     /// lock, one record.
     fn publish<'a>(&mut self, name: &str, body: &'a [u8], behind: &'a [u8]) -> Result<usize, ClientError> {
+        if let Some(queue) = exclusive_queue(name) {
+            return self.route(&queue, &[(body.into(), Duration::ZERO)], 1, "PUB").map(|()| 0);
+        }
         let failed = |why: Refused| refused("PUB", &why);
         let topic = self.topic(name).map_err(failed)?;
         let Group { count, taken, error } = if let Some(timestamp) = self.fast_path(&topic) {
@@ -210,7 +212,7 @@ impl Connection {
             let mut messages = Vec::new();
             let group = self
                 .take_group(name, (body, behind), most, |body| messages.push((body.into(), Duration::ZERO)));
-            self.route(&topic, &messages, group.count, "PUB")?;
+            self.route(topic.name(), &messages, group.count, "PUB")?;
             group
         };
         self.published += count as u64;
@@ -263,19 +265,16 @@ impl Connection {
     /// Hand the messages of `count` commands to the router.
     fn route(
         &mut self,
-        topic: &Topic,
+        topic: &TopicName,
         messages: &[Message<'_>],
         count: usize,
         command: &'static str,
     ) -> Result<(), ClientError> {
         let pipeline = self.pipeline.get_or_insert_with(|| Box::new(Pipeline::new(&self.client.signal)));
-        let pending = self.router.publish(
-            topic.name(),
-            PublishKind::Batch.into(),
-            messages.iter().copied(),
-            Some(pipeline),
-        );
-        self.outbox.acknowledge_routed(pending.map_err(|why| refused(command, &why))?, count, command);
+        let pending =
+            self.router.publish(topic, PublishKind::Batch.into(), messages.iter().copied(), Some(pipeline));
+        let pending = self.router.plain(pending.map_err(|why| refused(command, &why))?);
+        self.outbox.acknowledge_routed(pending, count, command);
         Ok(())
     }
 
@@ -297,12 +296,18 @@ impl Connection {
             with_headers.iter_mut().for_each(|messages| messages[*place].headers = block.headers());
         }
 
+        let routed = || {
+            let contents =
+                with_headers.clone().unwrap_or_else(|| bodies.clone().map(Content::from).collect());
+            Vec::from_iter(contents.into_iter().map(|content| (content, Duration::from_millis(delay))))
+        };
+        if let Some(queue) = exclusive_queue(name) {
+            return self.route(&queue, &routed(), 1, command);
+        }
         let topic = self.topic(name).map_err(failed)?;
         let Some(timestamp) = self.fast_path(&topic) else {
-            let contents = with_headers.unwrap_or_else(|| bodies.map(Content::from).collect());
-            let messages = contents.into_iter().map(|content| (content, Duration::from_millis(delay)));
             self.published += count as u64;
-            return self.route(&topic, &Vec::from_iter(messages), 1, command);
+            return self.route(topic.name(), &routed(), 1, command);
         };
         let due = topic.due(delay).map_err(failed)?;
         let mut stager = topic.stager(timestamp, Charge::Publish).map_err(failed)?;
@@ -424,4 +429,9 @@ impl Connection {
     fn subscribed(&self, id: &[u8; 16]) -> Result<(&Subscription, MessageId), NotYours> {
         self.subscription.as_ref().zip(MessageId::from_hex(id)).ok_or(NotYours::NotInFlight)
     }
+}
+
+/// The name if it is that of an exclusive queue of AMQP. Only its node has such a topic, and the router finds that.
+fn exclusive_queue(name: &str) -> Option<TopicName> {
+    bruit_wire::amqp::is_exclusive(name).then(|| TopicName::new(name).ok()).flatten()
 }
