@@ -218,7 +218,7 @@ fn no_test_file_imports_from_another() {
 
 #[test]
 fn no_protocol_imports_another() {
-    const PROTOCOLS: [&str; 4] = ["nsq", "nsqadmin", "rest", "sqs"];
+    const PROTOCOLS: [&str; 5] = ["amqp", "nsq", "nsqadmin", "rest", "sqs"];
     let graph = graph();
     let mut findings = Vec::new();
     for protocol in PROTOCOLS {

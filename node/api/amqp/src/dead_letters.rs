@@ -17,9 +17,11 @@ use bruit_wire::{
 
 use crate::{
     codec::deaths::{DeadLetter, Death, REJECTED},
-    lookup::{Found, Purpose},
     name::Name,
-    server::Server,
+    server::{
+        Server,
+        lookup::{Found, Purpose},
+    },
 };
 
 /// The longest time between two tries of a letter without a target, in ms.

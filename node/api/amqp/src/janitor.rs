@@ -11,11 +11,11 @@ use bruit_queues::Author;
 use bruit_wire::{TopicName, WallMs, amqp};
 use tokio::time::sleep;
 
-use crate::{
+use crate::server::{
+    Server,
     bindings::{binding_in, sources_of, unset},
     interests::{LINGER, RouteName},
     queues::leftovers,
-    server::Server,
 };
 
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -5,8 +5,7 @@
 //! | bytes, pure | [`codec`] has frames, messages and their headers; [`arguments`] and [`name`] have what is declared |
 //! | a connection | [`handshake`], then [`connection`] reads for all its channels, which share a [`session`], its [`access`] and an [`outbox`] |
 //! | a channel | [`channel`] runs methods in order, publishes and consumes |
-//! | the mesh | [`lookup`] finds names, [`queues`], [`exchanges`] and [`bindings`] change them, [`census`] counts, all through [`peers`] |
-//! | exclusive queues | [`exclusive`] has this node's, [`claims`] keeps their names unique, and [`interests`] brings them their exchanges' messages |
+//! | the mesh | the [`server`] finds, declares, binds and counts queues, for all connections |
 //! | without a client | [`dead_letters`] and the [`janitor`] |
 //!
 //! Nothing is stored here. Messages go through [`bruit_queues`] and come through [`bruit_pull`].
@@ -16,23 +15,14 @@
 
 mod access;
 mod arguments;
-mod bindings;
-mod census;
 mod channel;
-mod claims;
 pub mod codec;
 mod connection;
 mod dead_letters;
-mod exchanges;
-mod exclusive;
 mod handshake;
-mod interests;
 mod janitor;
-mod lookup;
 mod name;
 mod outbox;
-mod peers;
-mod queues;
 mod reader;
 mod server;
 mod session;
@@ -60,7 +50,7 @@ impl Amqp {
     /// Answer other nodes, and start the tasks that need no client.
     pub fn start(queues: &Arc<Queues>, acceptor: Option<Arc<TlsAcceptor>>, exit: &Exiting) -> Self {
         let server = Arc::new(Server::new(Arc::clone(queues), acceptor));
-        peers::answer_calls(&server);
+        server::calls::answer_calls(&server);
         let (env, mover) = (&queues.node().env, Arc::new(dead_letters::Mover(Arc::clone(&server))));
         env.spawn_until(exit, Arc::clone(queues).move_dead_letters(mover));
         env.spawn_until(exit, janitor::run(Arc::clone(&server)));

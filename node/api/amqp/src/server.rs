@@ -1,4 +1,21 @@
-//! What all of a node's connections share.
+//! What all of a node's connections share, and what they do in the mesh.
+//!
+//! | job | modules |
+//! |---|---|
+//! | names that the whole mesh has | [`lookup`] finds them, [`queues`], [`exchanges`] and [`bindings`] change them, and [`census`] counts |
+//! | exclusive queues | [`exclusive`] has this node's, [`claims`] keeps their names unique, and [`interests`] brings them their exchanges' messages |
+//! | other nodes | [`peers`] asks them, and [`calls`] answers |
+
+pub(crate) mod bindings;
+pub(crate) mod calls;
+pub(crate) mod census;
+pub(crate) mod claims;
+pub(crate) mod exchanges;
+pub(crate) mod exclusive;
+pub(crate) mod interests;
+pub(crate) mod lookup;
+pub(crate) mod peers;
+pub(crate) mod queues;
 
 use std::sync::{
     Arc,
@@ -21,15 +38,13 @@ use bruit_queues::{Author, Error, Queues, Source};
 use bruit_wire::{Capability, TopicName, human::grouped};
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::{
-    census::Consumers,
-    claims::Claims,
-    codec::{Code, Exception, Result},
-    exclusive::ExclusiveQueues,
-    interests::Interests,
-    lookup::Lookups,
-    name::queue_in,
+use self::{
+    census::Consumers, claims::Claims, exclusive::ExclusiveQueues, interests::Interests, lookup::Lookups,
     peers::Starts,
+};
+use crate::{
+    codec::{Code, Exception, Result},
+    name::queue_in,
 };
 
 /// Most channels, consumers, and bindings of exclusive queues on a node.

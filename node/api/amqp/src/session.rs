@@ -20,10 +20,9 @@ use crate::{
     access::Access,
     arguments::Settings,
     codec::{Code, Exception, Result, frames::short},
-    exclusive::ExclusiveQueue,
     name::Name,
     outbox::Outbox,
-    server::Server,
+    server::{Server, exclusive::ExclusiveQueue},
 };
 
 /// What a client and the node have agreed on.

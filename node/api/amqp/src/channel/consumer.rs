@@ -23,8 +23,7 @@ use super::{
 };
 use crate::{
     codec::Result,
-    queues::in_exclusive_use,
-    server::{Counted, Server, failure},
+    server::{Counted, Server, failure, queues::in_exclusive_use},
     session::Session,
 };
 

@@ -19,10 +19,9 @@ use super::{
 use crate::{
     access::Right,
     arguments::{Settings, consumer_timeout},
-    census::Among,
     codec::{Code, Incoming, Result, frames::short, message::DIRECT_REPLY},
     name::{self, channel_in},
-    server::failure,
+    server::{census::Among, failure},
 };
 
 /// For how long a get tries to take one of the messages that wait. A pause, a policy or other consumers may keep them from it.

@@ -38,9 +38,11 @@ use crate::{
         frames::{put_content, put_method, short},
         message::Delivered,
     },
-    lookup::{Found, Purpose},
     name::Name,
-    server::failure,
+    server::{
+        failure,
+        lookup::{Found, Purpose},
+    },
     session::Session,
 };
 

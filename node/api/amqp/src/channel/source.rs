@@ -9,9 +9,8 @@ use bruit_pull::{AMQP_MARGIN, AMQP_TIMEOUT, Queue, Receipt};
 use bruit_wire::{TopicName, amqp::CHANNEL};
 
 use crate::{
-    exclusive::ExclusiveQueue,
     name::{Name, channel_in, queue_in},
-    server::Server,
+    server::{Server, exclusive::ExclusiveQueue},
 };
 
 /// A queue that a connection may use.

@@ -10,11 +10,13 @@ use super::{Channel, not_from_client, source::Place};
 use crate::{
     access::Right,
     arguments::Settings,
-    bindings::Wanted,
-    census::{Among, Census},
     codec::{Code, Result, frames::short, message::DIRECT_REPLY},
-    lookup::{Found, Purpose},
     name::{self, Name, queue_in},
+    server::{
+        bindings::Wanted,
+        census::{Among, Census},
+        lookup::{Found, Purpose},
+    },
 };
 
 /// How often a declaration begins anew because its queue is deleted meanwhile.

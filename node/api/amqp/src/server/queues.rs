@@ -9,14 +9,17 @@ use bruit_policy::{HOME, UNUSED};
 use bruit_queues::{Action, Asker, Author, Error, subscribing};
 use bruit_wire::{TopicName, amqp};
 
-use crate::{
-    arguments::{Declared, QUEUE_KEYS, Settings},
+use super::{
+    Server,
     bindings::{bindings_to, sources_of, unset},
     census::Among,
-    codec::{Code, Result},
+    failure,
     lookup::Found,
+};
+use crate::{
+    arguments::{Declared, QUEUE_KEYS, Settings},
+    codec::{Code, Result},
     name::{Name, channel_in, queue_in},
-    server::{Server, failure},
 };
 
 /// How long a channel without a declaration may be one that is just being made or deleted.
@@ -168,7 +171,7 @@ impl Server {
         }
     }
 
-    /// Prepare a queue for a consumer that is [counted](crate::census::Consumers::add) at this node already. So of two that race, at
+    /// Prepare a queue for a consumer that is [counted](super::census::Consumers::add) at this node already. So of two that race, at
     /// least one finds the other.
     pub(crate) async fn admit_consumer(
         &self,

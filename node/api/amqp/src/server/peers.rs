@@ -8,19 +8,11 @@ use std::{
 
 use bruit_cluster::ask::{INTERACTIVE, NodeName};
 use bruit_gossip::{Member, NodeId};
-use bruit_queues::HANDOVER_PATH;
 use bruit_wire::Capability;
-use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{
-    census::Count,
-    claims::{Claim, Release},
-    interests::IsLinked,
-    lookup::Find,
-    server::Server,
-};
+use super::Server;
 
 pub(crate) trait Question: Serialize + DeserializeOwned + Send + Sync {
     type Answer: Serialize + DeserializeOwned + Send;
@@ -36,33 +28,6 @@ pub(crate) struct Answers<T> {
     pub(crate) said: BTreeMap<NodeId, T>,
     /// A node that was to be asked, and has not responded.
     pub(crate) silent: Option<NodeName>,
-}
-
-/// Answer the questions of other nodes for as long as the server exists.
-pub(crate) fn answer_calls(server: &Arc<Server>) {
-    async fn answer<Q: Question>(server: &Server, body: &[u8]) -> Option<Bytes> {
-        let question: Q = postcard::from_bytes(body).ok()?;
-        postcard::to_vec(&question.answer(server).await).ok().map(Bytes::from)
-    }
-
-    // The server keeps the mesh alive, so the mesh must not keep it alive.
-    let answering = Arc::downgrade(server);
-    server.node().mesh.questions().answer_calls_by(Box::new(move |path, body| {
-        let (server, path) = (answering.upgrade(), path.to_owned());
-        Box::pin(async move {
-            let server = server?;
-            match path.as_str() {
-                HANDOVER_PATH => server.queues.router.take_handover(&body).await,
-                Find::PATH => answer::<Find>(&server, &body).await,
-                Count::PATH => answer::<Count>(&server, &body).await,
-                Claim::PATH => answer::<Claim>(&server, &body).await,
-                Release::PATH => answer::<Release>(&server, &body).await,
-                IsLinked::PATH => answer::<IsLinked>(&server, &body).await,
-                Started::PATH => answer::<Started>(&server, &body).await,
-                _ => None,
-            }
-        })
-    }));
 }
 
 /// Whether to ask a node that has missed its last deadline.
@@ -124,7 +89,7 @@ impl Server {
 
 /// When a node has started, as a timestamp of its messages. A crash forgets attempts, so an older one may have been delivered.
 #[derive(Serialize, Deserialize)]
-struct Started;
+pub(super) struct Started;
 
 impl Question for Started {
     type Answer = i64;

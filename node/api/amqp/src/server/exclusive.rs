@@ -1,6 +1,6 @@
 //! This node's exclusive queues. Each is a private topic, and ends with its connection.
 //!
-//! No other node hears of one unless it uses it, but for the registrar of a name that a client has chosen: see [`claims`](crate::claims).
+//! No other node hears of one unless it uses it, but for the registrar of a name that a client has chosen: see [`claims`](super::claims).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,14 +11,17 @@ use bruit_wire::{TopicName, amqp};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{
-    arguments::Settings,
+use super::{
+    Counted, Server,
     bindings::Wanted,
     claims::{Claimed, Holder, Registrar},
-    codec::{Code, Result},
+    failure,
     interests::{LINGER, RouteName},
+};
+use crate::{
+    arguments::Settings,
+    codec::{Code, Result},
     name::Name,
-    server::{Counted, Server, failure},
 };
 
 /// By [`Name::topic`].

@@ -15,11 +15,11 @@ use bruit_wire::{TopicName, amqp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    codec::{Code, Result},
+use super::{
+    Server,
     peers::{Doubtful, Question},
-    server::Server,
 };
+use crate::codec::{Code, Result};
 
 /// Begins the user agent of the client that takes a queue's messages for all AMQP consumers of a node.
 const OWN_AGENT: &str = "bruit-amqp/";

@@ -6,12 +6,15 @@ use bruit_policy::{Route, When, amqp::EXCHANGE};
 use bruit_queues::{Action, Asker, Author, Error};
 use bruit_wire::{TopicName, amqp};
 
+use super::{
+    Server,
+    bindings::{binding_in, bindings_to, sources_of, unset},
+    failure,
+};
 use crate::{
     arguments::{Declared, Settings},
-    bindings::{binding_in, bindings_to, sources_of, unset},
     codec::{Code, Result},
     name::Name,
-    server::{Server, failure},
 };
 
 /// The route to an exchange's alternate.

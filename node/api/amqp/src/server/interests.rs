@@ -16,11 +16,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::{
-    codec::Result,
+use super::{
+    Server,
     peers::{Doubtful, Question},
-    server::Server,
 };
+use crate::codec::Result;
 
 /// How long a route stays without a binding.
 pub(crate) const LINGER: Duration = Duration::from_secs(600);

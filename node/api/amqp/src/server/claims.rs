@@ -11,12 +11,12 @@ use bruit_wire::TopicName;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::{
+use super::{
+    Server,
     lookup::{Find, Seen},
-    name::Name,
     peers::{Doubtful, Question},
-    server::Server,
 };
+use crate::name::Name;
 
 /// How often a claim may find that the holder before it has given the name up.
 const ATTEMPTS: usize = 3;

@@ -11,12 +11,14 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
+use super::{
+    Server,
+    peers::{Doubtful, Question},
+};
 use crate::{
     arguments::{Declared, Settings},
     codec::{Code, Result},
     name::Name,
-    peers::{Doubtful, Question},
-    server::Server,
 };
 
 /// How long a lookup waits for a silent node to respond or be marked down, and for news that another node has had.

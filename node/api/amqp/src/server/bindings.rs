@@ -10,11 +10,11 @@ use bruit_policy::{Policy, Route, When, amqp::Binding, is_route};
 use bruit_queues::Author;
 use bruit_wire::TopicName;
 
+use super::Server;
 use crate::{
     arguments::Settings,
     codec::{Code, Result},
     name::Name,
-    server::Server,
 };
 
 /// After this long, the barrier of a route is over.
