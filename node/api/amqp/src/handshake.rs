@@ -102,6 +102,9 @@ impl Handshake<'_> {
         let AMQPMethod::TuneOk(TuneOk { channel_max, frame_max, heartbeat }) = next(reader).await? else {
             return Err(misplaced("tune-ok"));
         };
+        if channel_max > CHANNEL_MAX {
+            return Err(Code::NotAllowed.because(format!("channel_max can be at most {CHANNEL_MAX}")).into());
+        }
         let frame_max = if frame_max == 0 { FRAME_MAX } else { frame_max };
         if !(FRAME_MIN..=FRAME_MAX).contains(&frame_max) {
             return Err(Code::NotAllowed
@@ -118,7 +121,7 @@ impl Handshake<'_> {
             // A URL that ends in a slash names the empty one, and means the default.
             vhost: if vhost.is_empty() { bruit_wire::amqp::DEFAULT_VHOST } else { vhost }.into(),
             frame_max: frame_max as usize,
-            channel_max: if channel_max == 0 { CHANNEL_MAX } else { channel_max.min(CHANNEL_MAX) },
+            channel_max: if channel_max == 0 { CHANNEL_MAX } else { channel_max },
             heartbeat,
             hears_cancel: can(properties, "consumer_cancel_notify"),
             hears_blocked: can(properties, "connection.blocked"),

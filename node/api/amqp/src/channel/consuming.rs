@@ -234,7 +234,7 @@ impl Channel {
         match place {
             Place::Own(queue) => queue.note_use(),
             Place::Shared(topic) => {
-                drop(self.session.server.node().mesh.names().admit_consumer(&channel_in(topic)))
+                self.session.server.node().mesh.names().admit_consumer(&channel_in(topic));
             }
         }
     }
