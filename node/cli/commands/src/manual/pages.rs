@@ -52,6 +52,7 @@ pub(super) const PAGES: &[Page] = pages![
     "typescript",
     "rust",
     "django",
+    "rabbitmq",
     "celery",
     "sqs",
     "recipes",
