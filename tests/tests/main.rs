@@ -145,6 +145,7 @@ mod mesh {
 
 /// Stats, events, probes, `bruit doctor` and the web UI.
 mod monitoring {
+    mod amqp_names;
     mod buffers;
     mod debug_bundle;
     mod doctor;
