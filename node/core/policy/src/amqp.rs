@@ -15,7 +15,7 @@ mod record;
 
 use bruit_wire::amqp::{CHANNEL, DEFAULT_VHOST, Kind, is_exclusive};
 
-use crate::{Policies, Policy, Route, When, carried::AMQP_PREFIX, is_route};
+use crate::Policies;
 
 pub(crate) use self::binding::BOUND;
 pub use self::{binding::Binding, bindings::Bindings, record::Record};
@@ -44,14 +44,6 @@ pub fn label(topic: &str, name: &str) -> String {
         Some(Kind::AutoDeleteQueue) => format!("{name} (auto-delete)"),
         _ if is_exclusive(topic) => format!("{name} (exclusive)"),
         Some(Kind::Queue) | None => name.to_owned(),
-    }
-}
-
-impl Policy {
-    /// Whether it is a binding, or another of AMQP's declarations.
-    pub fn is_of_amqp(&self) -> bool {
-        let is_binding = || Route::of(self).is_ok_and(|route| matches!(route.when, When::Bound(_)));
-        self.key.starts_with(AMQP_PREFIX) || (is_route(&self.key) && is_binding())
     }
 }
 

@@ -11,6 +11,7 @@
 //!
 //! The end of a key only tells routes between the same two topics apart. [`table`] finds the routes that a message takes.
 
+mod bound;
 mod globs;
 mod paths;
 mod table;
@@ -89,7 +90,7 @@ impl Route {
         Ok(Self { source: source.to_owned(), target, when, id: String::new() })
     }
 
-    pub(crate) fn bound(source: &str, target: &str, binding: Binding, id: &str) -> Result<Self, String> {
+    fn bound(source: &str, target: &str, binding: Binding, id: &str) -> Result<Self, String> {
         Ok(Self { id: id.to_owned(), ..Self::new(source, target, When::Bound(binding))? })
     }
 

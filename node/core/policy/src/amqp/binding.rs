@@ -13,7 +13,6 @@
 use std::fmt;
 
 use bruit_wire::{
-    TopicName,
     amqp::{ROUTING_KEY, hash},
     nsq::Headers,
 };
@@ -22,7 +21,6 @@ use super::{
     POLICY_MAX,
     escape::{escaped, pair, read_pair},
 };
-use crate::{Policy, Route};
 
 /// The first word of the value.
 pub(crate) const BOUND: &str = "bound";
@@ -57,19 +55,12 @@ impl Binding {
         }
     }
 
-    /// The route that it is. Its key depends only on `target` and on `identity`, which tells it from other bindings of the two.
-    ///
-    /// # Errors
-    /// The pattern or the headers do not fit into a policy, or a topic can have no route.
-    pub fn route(&self, source: &TopicName, target: &TopicName, identity: &str) -> Result<Policy, String> {
-        let id = hash(identity);
-        let policy =
-            |binding| Route::bound(source.as_str(), target.as_str(), binding, &id).map(|it| it.to_policy());
-        let whole = policy(self.clone())?;
-        let room = POLICY_MAX - whole.pattern.len() - whole.key.len();
-        let hashed = |key| policy(Self::Key(format!("{HASHED}{}", hash(key))));
+    /// A binding that takes the same messages, and whose [value](Self::value) has at most `room` bytes.
+    pub(crate) fn within(&self, room: usize) -> Result<Self, String> {
+        let len = self.value().len();
+        let hashed = |key| Ok(Self::Key(format!("{HASHED}{}", hash(key))));
         let what = match self {
-            _ if whole.value.len() <= room => return Ok(whole),
+            _ if len <= room => return Ok(self.clone()),
             Self::Key(key) => return hashed(key),
             Self::Pattern(key) if !words(key.as_bytes()).any(|it| it == b"*" || it == b"#") => {
                 return hashed(key);
@@ -80,7 +71,7 @@ impl Binding {
         Err(format!(
             "the binding is {} bytes too long: with the names of its exchange and its target it has to fit into the {POLICY_MAX} \
              bytes of a policy. Shorten its {what}, or those names",
-            whole.value.len() - room
+            len - room
         ))
     }
 
@@ -170,11 +161,14 @@ fn matches(pattern: &[u8], key: &[u8]) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use bruit_wire::nsq::{Content, HeaderBlock};
+    use bruit_wire::{
+        TopicName,
+        nsq::{Content, HeaderBlock},
+    };
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{Policies, When, tests::policy};
+    use crate::{Policies, Route, When, tests::policy};
 
     pub(crate) fn block(headers: &[(&str, &str)]) -> HeaderBlock {
         let mut block = HeaderBlock::default();

@@ -8,13 +8,13 @@ use bruit_wire::{
 };
 
 use super::{QUEUE, Record};
-use crate::{AMQP_DEAD_LETTERS, Policies, index::Entry};
+use crate::{AMQP_DEAD_LETTERS, Policies, Policy, Value};
 
 /// By topic, the exchanges that take dead letters and may pass them on to it.
 pub(crate) type Upstream = BTreeMap<TopicName, Vec<TopicName>>;
 
 /// The pattern of a queue and the topic that its dead letters are published to, given the policies that name its own.
-pub(crate) fn target_among(named: &[Entry]) -> Option<(&str, TopicName)> {
+pub(crate) fn target_among(named: &[(Policy, Value)]) -> Option<(&str, TopicName)> {
     let is_of_queue = |pattern: &str| pattern.split_once('/').is_some_and(|(_, channel)| channel == CHANNEL);
     let (first, _) = named.iter().find(|(it, _)| it.key == AMQP_DEAD_LETTERS && is_of_queue(&it.pattern))?;
     let record = |key| Record::among(named, &first.pattern, key);

@@ -11,7 +11,7 @@ use super::{
     POLICY_MAX,
     escape::{pair, read_pair},
 };
-use crate::{Policies, Policy, index::Entry, named_topic};
+use crate::{Policies, Policy, Value};
 
 /// The value for a record without fields, since a policy cannot be empty.
 const EMPTY: &str = "&";
@@ -58,7 +58,7 @@ impl Record {
         Self::parse(&text).filter(|_| mark_of(&text) == mark)
     }
 
-    pub(super) fn among(named: &[Entry], pattern: &str, key: &str) -> Option<Self> {
+    pub(super) fn among(named: &[(Policy, Value)], pattern: &str, key: &str) -> Option<Self> {
         Self::read(key, |key| {
             named.iter().find(|(it, _)| it.key == key && it.pattern == pattern).map(|(it, _)| &*it.value)
         })
@@ -81,7 +81,7 @@ fn mark_of(text: &str) -> String {
 impl Policies {
     /// The record under exactly this pattern. One with a `*` has none.
     pub fn amqp_record(&self, pattern: &str, key: &str) -> Option<Record> {
-        let named = self.index.naming(named_topic(pattern).filter(|_| !pattern.contains('*'))?);
+        let named = self.index.naming(pattern.split('/').next().filter(|_| !pattern.contains('*'))?);
         Record::among(named, pattern, key)
     }
 }
