@@ -21,6 +21,8 @@ pub enum Need {
     Django,
     /// Node.js and its client libraries.
     JavaScript,
+    /// A JDK, and the client of `RabbitMQ`.
+    Java,
     /// Chromium, and what drives it.
     Browser,
     /// Network namespaces, and `ip` to connect them.
@@ -30,7 +32,7 @@ pub enum Need {
 impl Need {
     /// Whether it has to be downloaded.
     const fn is_third_party(self) -> bool {
-        matches!(self, Self::Python | Self::Django | Self::JavaScript | Self::Browser)
+        matches!(self, Self::Python | Self::Django | Self::JavaScript | Self::Java | Self::Browser)
     }
 
     /// What is missing, if anything.
@@ -43,6 +45,10 @@ impl Need {
                 (is_installed("django/postgresql/initdb"), "postgresql, and Python 3.12 or micromamba")
             }
             Self::JavaScript => (is_on_path("node") && is_installed("js/node_modules"), "nodejs and npm"),
+            Self::Java => {
+                let has_both = is_installed("java/amqp-client.jar") && is_on_path("javac");
+                (has_both, "default-jdk-headless and librabbitmq-client-java")
+            }
             Self::Browser => {
                 let has_programs = is_on_path("chromium") && is_on_path("node");
                 (has_programs && is_installed("ui/node_modules"), "chromium, nodejs and npm")

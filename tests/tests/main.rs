@@ -25,6 +25,11 @@ mod access {
     mod token_file;
 }
 
+/// AMQP 0-9-1, and the programs that speak it.
+mod amqp {
+    mod scripts;
+}
+
 /// The commands, and the plans that `bruit dev` and `bruit simulate` run.
 mod cli {
     mod basics;

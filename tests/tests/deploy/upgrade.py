@@ -9,6 +9,7 @@ import time
 import unittest
 
 from harness import BRUIT, Case, request, until
+from harness.amqp import Closed, Connection
 
 OLD = os.environ["OLD_BRUIT"]
 
@@ -78,6 +79,27 @@ class Upgrade(Case):
         self.assertEqual(self.nodes[1].stop(), 0)
         self.nodes[1] = self.run_node(1, OLD)
         self.assertEqual(publish(self.nodes[1], 2), 6)
+
+    def test_amqp_declares_nothing_until_every_member_knows_it(self):
+        self.nodes = [self.run_node(at, binary) for at, binary in enumerate([OLD, BRUIT, BRUIT])]
+        self.wait_until_whole()
+        connection = Connection(self.nodes[1].address("TCP")).open()
+        self.addCleanup(connection.socket.close)
+        [old] = [it for it in self.nodes[1].get("/mesh/members")["members"] if it["version"] in self.call(OLD, "--version")]
+
+        def refusal(method, **values):
+            try:
+                connection.channel().call(method, durable=True, **values)
+            except Closed as closed:
+                self.assertEqual((closed.what, closed.code), ("channel", 406), closed.text)
+                return closed.text
+
+        self.assertIn(old["hostname"], refusal("queue.declare", queue="orders"))
+        self.assertIn(old["hostname"], refusal("exchange.declare", exchange="logs", type="topic"))
+        self.assertNotIn("orders", self.nodes[1].get("/topics")["topics"])
+        self.assertEqual(self.nodes[0].stop(), 0)
+        self.nodes[0] = self.run_node(0, BRUIT)
+        until("it is declared", lambda: not refusal("queue.declare", queue="orders"))
 
     def test_nothing_is_lost(self):
         steps = [(at, binary) for binary in (BRUIT, OLD) for at in random.sample(range(3), 3)]
