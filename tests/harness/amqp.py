@@ -310,11 +310,14 @@ class Connection:
         # For each channel, a method whose content has not all come yet.
         self.begun: dict[int, SimpleNamespace] = {}
 
-    def open(self, user: str = "guest", password: str = "guest", vhost: str = "/", mechanism: str = "PLAIN", **tuning: int) -> Connection:
+    def open(
+        self, user: str = "guest", password: str = "guest", vhost: str = "/", mechanism: str = "PLAIN", product: str = "test", **tuning: int
+    ) -> Connection:
         self.write(GREETING)
         self.start = self.control.response()
         login = f"\0{user}\0{password}" if mechanism == "PLAIN" else encoded("F", {"LOGIN": user, "PASSWORD": password})[4:]
-        self.control.send("connection.start-ok", client={"capabilities": CAPABILITIES}, mechanism=mechanism, response=login, locale="en_US")
+        client = {"product": product, "capabilities": CAPABILITIES}
+        self.control.send("connection.start-ok", client=client, mechanism=mechanism, response=login, locale="en_US")
         self.tune = self.control.response()
         chosen = {"channel_max": self.tune.channel_max, "frame_max": self.tune.frame_max, **tuning}
         self.frame_max = chosen["frame_max"]

@@ -230,7 +230,7 @@ class Tokens(Access):
             new_queue(self.app, name=topic)
             self.app.call("queue.delete", queue=topic)
         self.assertEqual([depths("both.before"), depths("both.new")], [[{}], []])
-        self.assertIn("keep", [it["key"] for it in self.nodes[0].get("/policies?topic=both.before")["policies"]])
+        self.assertIn("default:keep", [it["key"] for it in self.nodes[0].get("/policies?topic=both.before")["policies"]])
 
 
 main_in_namespaces()

@@ -4,6 +4,7 @@ import struct
 import unittest
 
 from amqp_case import TwoNodes, bodies, new_queue
+from harness import until
 from harness.amqp import BODY, GREETING, HEADER, HEARTBEAT, METHOD, Closed, encoded, frame, header_frame, method_frame
 
 MALFORMED = range(501, 506)
@@ -123,6 +124,15 @@ class BadInput(TwoNodes):
         connection.write(b"AMQP\0\1\0\0")
         with connection.socket.makefile("rb") as answer:
             self.assertEqual(answer.read(), GREETING)
+
+    def test_a_consumer_that_does_not_read_is_not_sent_the_whole_backlog(self):
+        backlog, deaf = new_queue(self.there), self.channel(self.nodes[1])
+        self.there.publish(backlog, *[b"x" * 500_000] * 80)
+        deaf.send("basic.consume", queue=backlog, no_ack=True)
+        until("it has begun", lambda: self.there.counts(backlog)[0] < 80)
+        self.there.connection.idle(1)
+        self.assertGreater(self.there.counts(backlog)[0], 20)
+        self.there.call("queue.delete", queue=backlog)
 
     def test_half_a_message_is_dropped_with_its_connection(self):
         channel = self.channel(self.nodes[1])

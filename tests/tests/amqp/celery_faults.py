@@ -7,7 +7,7 @@ from collections import defaultdict
 from pathlib import Path
 
 from amqp_case import WITH_ITS_CHILDREN
-from harness import BRUIT, ROOT, Case, main_in_namespaces, until
+from harness import BRUIT, ROOT, TIMEOUT, Case, main_in_namespaces, until
 
 CELERY = Path(sys.executable).parent / "celery"
 PROGRAMS = ROOT / "tests/clients/amqp"
@@ -88,6 +88,12 @@ class Incidents(Case):
         for file in ("confirmed", "ran"):
             (self.dir / file).unlink()
 
+    def assert_all_workers_answer(self):
+        """Each has had to declare its exclusive queue for commands again."""
+        workers = ",".join(f"celery@{name}" for name in self.nodes)
+        ping = [CELERY, "-A", "celery_ledger", "inspect", "ping", f"--timeout={TIMEOUT}", f"--destination={workers}"]
+        self.assertIn(f"{len(self.nodes)} nodes online", self.call(*self.hosts["one"], *ping, **ENVIRONMENT))
+
     def assert_only_its_own_worker_repeats(self, name, runs):
         """That worker has lost its connection, and could not acknowledge what it was running."""
         self.assertEqual({job: hosts for job, hosts in runs.items() if len(hosts) - hosts.count(name) > 1}, {}, name)
@@ -99,6 +105,7 @@ class Incidents(Case):
                 self.wait_for_traffic(*ADDRESSES.keys() - {name})
                 self.start_node(name)
             self.assert_only_its_own_worker_repeats(name, runs)
+        self.assert_all_workers_answer()
 
         with self.incident("kill -9"):
             self.nodes["one"].crash()
@@ -111,6 +118,7 @@ class Incidents(Case):
             until("both sides notice", lambda: (self.alive("one"), self.alive("two")) == (2, 1))
             self.wait_for_traffic("one", "three")
             self.sh("ip link set two master lan")
+        self.assert_all_workers_answer()
 
         with self.incident("a scale-in") as runs:
             self.call(*self.hosts["three"], BRUIT, "drain", "--wait")

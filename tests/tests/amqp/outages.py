@@ -1,6 +1,7 @@
 """What AMQP's clients see when nodes restart, and when there is no room."""
 
 import os
+import signal
 
 from amqp_case import AmqpCase, bodies, bound_queue, exists, new_exchange, new_queue, numbered, wait_until_whole
 from harness import Node, main_in_namespaces, until
@@ -78,6 +79,22 @@ class Restarts(AmqpCase):
         self.assertEqual(bodies(publisher.receive(publisher.consume(lasting), 1)), [b"x"])
         until("the name is free", lambda: not exists(publisher, exclusive))
         new_queue(publisher, name=exclusive, exclusive=True)
+
+    def test_a_binding_that_is_made_while_a_node_hangs_gets_what_that_node_confirms_afterwards(self):
+        stays, hangs, _ = self.mesh(3)
+        binder, publisher = self.channel(stays), self.channel(hangs)
+        exchange = new_exchange(binder, "direct")
+        hangs.send_signal(signal.SIGSTOP)
+        queues = [bound_queue(binder, exchange, "k", **flags) for flags in ({}, {"exclusive": True})]
+        # They are the first thing that it reads when it wakes.
+        for body in numbered(10):
+            publisher.post("k", body, exchange)
+        hangs.send_signal(signal.SIGCONT)
+        publisher.wait("all are confirmed", lambda: any(it.tag == 10 for it in publisher.outcomes))
+        self.assertEqual({it.name for it in publisher.outcomes}, {"basic.ack"})
+        for queue in queues:
+            got = binder.consume(queue)
+            binder.wait(f"all have reached {queues.index(queue)}", lambda: set(bodies(got)) == set(numbered(10)))
 
 
 class Room(AmqpCase):

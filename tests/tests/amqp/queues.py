@@ -257,6 +257,22 @@ class Consuming(TwoNodes):
         seen = [(it.body, it.redelivered) for it in self.here.take_all(queue)]
         self.assertEqual(seen, [(body, int(body) < 2) for body in numbered(15)])
 
+    def test_a_consumer_that_holds_a_message_for_too_long_loses_its_channel(self):
+        queue = new_queue(self.here, {"x-consumer-timeout": 1000})
+        self.here.publish(queue, b"x")
+        with self.refused(self.there, 406, "timeout") as channel:
+            channel.receive(channel.consume(queue), 2)
+        self.assertTrue(self.here.receive(self.here.consume(queue, no_ack=True), 1)[0].redelivered)
+
+    def test_a_new_prefetch_applies_to_running_consumers_only_for_celerys_library(self):
+        for product, count in [("py-amqp", 3), ("other", 1)]:
+            queue, channel = new_queue(self.here), self.channel(self.nodes[1], product=product)
+            self.here.publish(queue, *numbered(4))
+            channel.call("basic.qos", count=1)
+            got = channel.receive(channel.consume(queue), 1)
+            channel.call("basic.qos", count=3)
+            self.exactly(channel, got, count)
+
     def test_deleting_a_queue_cancels_its_consumers_at_every_node(self):
         queue = bound_queue(self.here, "amq.fanout")
         for channel in (self.here, self.there):

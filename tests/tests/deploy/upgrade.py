@@ -85,7 +85,7 @@ class Upgrade(Case):
         self.wait_until_whole()
         connection = Connection(self.nodes[1].address("TCP")).open()
         self.addCleanup(connection.socket.close)
-        [old] = [it for it in self.nodes[1].get("/mesh/members")["members"] if it["version"] in self.call(OLD, "--version")]
+        old = self.nodes[0].get("/info")
 
         def refusal(method, **values):
             try:
