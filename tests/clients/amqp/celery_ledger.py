@@ -23,7 +23,7 @@ def work(job):
 
 
 def produce():
-    for number in range(3000):
+    for number in range(10_000):
         while not Path("go").exists():
             Path(f"{HOST}.idle").touch()
             time.sleep(0.1)

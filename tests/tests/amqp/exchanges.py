@@ -152,9 +152,9 @@ class Temporary(TwoNodes):
             channel.call("exchange.declare", exchange=exchange, passive=True)
 
     def test_a_queue_expires_only_while_nobody_uses_it(self):
-        used = new_queue(self.here, {"x-expires": 3000})
+        used = new_queue(self.here, {"x-expires": 5000})
         self.there.consume(used)
-        unused = new_queue(self.here, {"x-expires": 3000})
+        unused = new_queue(self.here, {"x-expires": 5000})
         # A publish is no use, but a passive declaration would be.
         until("it has expired", lambda: self.there.outcome(unused) == "return", every=0.3)
         self.assertTrue(exists(self.here, used))
@@ -193,7 +193,8 @@ class Cost(TwoNodes):
             return channel.connection
 
         def shared():
-            return len(self.nodes[1].get("/policies")["policies"]), self.nodes[1].get("/topics")["topics"]
+            topics = [topic for topic in self.nodes[1].get("/topics")["topics"] if not topic.startswith("bruit.")]
+            return len(self.nodes[1].get("/policies")["policies"]), topics
 
         exchange = new_exchange(self.here, "direct")
         # The first one makes the route from the exchange to its node.

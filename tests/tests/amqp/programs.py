@@ -96,7 +96,7 @@ class Celery(Programs):
         workers = [self.worker(nodes[0], "a"), self.worker(nodes[1], "b")]
         for worker in workers:
             worker.says(r"@shop ready\.")
-        flower.says("Connected to amqp")
+        until("Flower listens", lambda: self.sh("ss -Hltn sport = 5555"))
         api = lambda target: request("127.0.0.1:5555", f"/api/{target}")[1]
         until("Flower gets the heartbeats of both", lambda: api("workers?status=1") == {"a@shop": True, "b@shop": True})
 

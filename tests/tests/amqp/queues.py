@@ -3,9 +3,10 @@
 import decimal
 import random
 import unittest
+from types import SimpleNamespace
 
-from amqp_case import NAMES, TwoNodes, bodies, bound_queue, exists, new_exchange, new_queue, numbered
-from harness import until
+from amqp_case import NAMES, AmqpCase, TwoNodes, bodies, bound_queue, exists, new_exchange, new_queue, numbered
+from harness import BRUIT, until
 from harness.amqp import Timestamp
 
 
@@ -132,6 +133,16 @@ class VirtualHosts(TwoNodes):
         new_queue(shop, name=queue)
         same_shop.publish(queue, b"in the shop")
         self.assertEqual((self.here.take_all(queue), bodies(shop.take_all(queue))), ([], [b"in the shop"]))
+
+
+class Dev(AmqpCase):
+    def test_bruit_dev_names_the_urls_of_its_nodes(self):
+        dev = self.start(BRUIT, "dev", "--nodes=2", "--", "sh", "-c", 'echo "urls $AMQP_URLS"; exec sleep 600')
+        self.addCleanup(dev.stop)
+        here, there = (self.channel(SimpleNamespace(tcp=tcp)) for tcp in dev.says(r"urls amqp://(\S+),amqp://(\S+)\n").groups())
+        queue = new_queue(here)
+        there.publish(queue, b"x")
+        self.assertEqual(bodies(here.take_all(queue)), [b"x"])
 
 
 class Publishing(TwoNodes):
