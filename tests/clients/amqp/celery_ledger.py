@@ -1,6 +1,8 @@
 """A Celery application whose task writes down where it ran. As a program, it sends tasks while the file `go` exists."""
 
+import random
 import socket
+import sys
 import time
 from pathlib import Path
 
@@ -22,20 +24,35 @@ def work(job):
     write_down("ran", f"{job} {HOST}")
 
 
-def produce():
-    for number in range(10_000):
+@app.task(name="outlast")
+def outlast(job):
+    write_down("begun", job)
+    while Path("go").exists():
+        time.sleep(0.1)
+    work(job)
+
+
+def send(task, job, **options):
+    try:
+        # A retry could itself repeat a task.
+        task.apply_async([job], retry=False, **options)
+        write_down("confirmed", job)
+    except Exception as error:
+        print(job, repr(error), flush=True)
+
+
+def produce(far_queue):
+    """Each round begins with a task that lasts as long as the round, for the worker of another host."""
+    jobs = (f"{HOST}-{number}" for number in range(10_000))
+    for job in jobs:
         while not Path("go").exists():
             Path(f"{HOST}.idle").touch()
             time.sleep(0.1)
-        job = f"{HOST}-{number}"
-        try:
-            # Workers hold those with a countdown through whatever happens next. A retry could itself repeat a task.
-            work.apply_async([job], countdown=None if number % 3 else 2, retry=False)
-            write_down("confirmed", job)
-        except Exception as error:
-            print(job, repr(error), flush=True)
-        time.sleep(0.15)
+        send(outlast, job, queue=far_queue)
+        while Path("go").exists():
+            send(work, next(jobs), countdown=random.choice([None, None, 2]))
+            time.sleep(0.15)
 
 
 if __name__ == "__main__":
-    produce()
+    produce(sys.argv[1])

@@ -13,6 +13,7 @@ CELERY = Path(sys.executable).parent / "celery"
 PROGRAMS = ROOT / "tests/clients/amqp"
 ENVIRONMENT = {"PYTHONPATH": PROGRAMS, "PYTHONDONTWRITEBYTECODE": "1"}
 ADDRESSES = {"one": "10.77.0.1", "two": "10.77.0.2", "three": "10.77.0.3"}
+QUEUES = ["celery", *ADDRESSES]
 
 
 class Incidents(Case):
@@ -24,8 +25,9 @@ class Incidents(Case):
             self.start_node(name)
         self.wait_until_safe()
         for name, host in self.hosts.items():
-            worker = self.start(*host, *WITH_ITS_CHILDREN, CELERY, "-A", "celery_ledger", "worker", "-c2", **ENVIRONMENT)
-            self.programs[name] = [worker, self.start(*host, sys.executable, PROGRAMS / "celery_ledger.py", **ENVIRONMENT)]
+            worker = [*WITH_ITS_CHILDREN, CELERY, "-A", "celery_ledger", "worker", "--concurrency=6", f"--queues=celery,{name}"]
+            producer = [sys.executable, PROGRAMS / "celery_ledger.py", "two" if name == "one" else "one"]
+            self.programs[name] = [self.start(*host, *words, **ENVIRONMENT) for words in (worker, producer)]
 
     def start_node(self, name):
         flags = [f"--data-path={name}", "--min-free-disk=0", *(f"--join={address}" for address in ADDRESSES.values())]
@@ -59,8 +61,8 @@ class Incidents(Case):
         until(f"{names} send and run tasks", lambda: all(now >= then + 5 for now, then in zip(counts(), before)))
 
     def unfinished(self):
-        topics = [topic for name in self.nodes for topic in self.ask(name, "/stats?format=json&topic=celery")["topics"] or []]
-        channels = [channel for topic in topics for channel in topic["channels"] or []]
+        topics = [topic for name in self.nodes for topic in self.ask(name, "/stats?format=json")["topics"] or []]
+        channels = [channel for topic in topics if topic["topic_name"] in QUEUES for channel in topic["channels"] or []]
         return sum(it["depth"] + it["in_flight_count"] + it["deferred_count"] for it in channels)
 
     @contextlib.contextmanager
@@ -69,6 +71,7 @@ class Incidents(Case):
         runs = defaultdict(list)
         (self.dir / "go").touch()
         self.wait_for_traffic(*self.nodes)
+        until("the long tasks run", lambda: len(self.lines("begun")) >= len(self.nodes))
         yield runs
         self.wait_until_safe()
         self.wait_for_traffic(*self.nodes)
@@ -85,7 +88,7 @@ class Incidents(Case):
         for job, host in map(str.split, self.lines("ran")):
             runs[job].append(host)
         print(f"{what}: {len(self.lines('confirmed'))} confirmed, {sum(len(hosts) > 1 for hosts in runs.values())} repeated", flush=True)
-        for file in ("confirmed", "ran"):
+        for file in ("confirmed", "begun", "ran"):
             (self.dir / file).unlink()
 
     def assert_all_workers_answer(self):
