@@ -22,7 +22,7 @@ use bruit_wire::{
 use crate::{
     codec::{
         Code, Exception, Result,
-        message::{TTL_MAX, integer, is_copied, scalar_text},
+        message::{COPIED_VALUE_MAX, TTL_MAX, integer, is_copied, scalar_text},
     },
     name::Name,
 };
@@ -353,7 +353,8 @@ impl Settings {
             Some("headers") => headers_binding(arguments)?,
             _ => Binding::Key(key.to_owned()),
         };
-        let shown = |value| scalar_text(value).map(|it| String::from_utf8_lossy(&it).into_owned());
+        // Only a value can have the NUL that stands between the parts.
+        let shown = |value| scalar_text(value).map(|it| it.escape_ascii().to_string());
         let fields =
             Vec::from_iter(arguments.inner().iter().map(|(name, value)| (name.as_str(), shown(value))));
         let parts = fields.iter().flat_map(|(name, value)| [*name, value.as_deref().unwrap_or_default()]);
@@ -373,12 +374,12 @@ fn headers_binding(arguments: &FieldTable) -> Result<Binding> {
     let compared = fields.filter(|(name, _)| *name != MATCH && (with_x || !name.starts_with("x-")));
     let pair = |(name, value): (&str, &AMQPValue)| {
         let text = scalar_text(value)
-            .filter(|_| is_copied(name))
+            .filter(|it| is_copied(name) && it.len() <= COPIED_VALUE_MAX)
             .and_then(|it| String::from_utf8(it.into_owned()).ok());
         let what = || format!("a binding by the header '{name}'");
-        let text =
-            text.ok_or_else(|| unsupported(&what(), "use a name as in HTTP, and a string or a number"))?;
-        Ok((name.to_owned(), text))
+        let instead =
+            || format!("use a name as in HTTP, and a number or a string of at most {COPIED_VALUE_MAX} bytes");
+        Ok((name.to_owned(), text.ok_or_else(|| unsupported(&what(), &instead()))?))
     };
     Ok(Binding::Headers { needs_all, pairs: compared.map(pair).collect::<Result<_>>()? })
 }
@@ -459,5 +460,21 @@ mod tests {
         ] {
             assert!(settings([(name, value)]).unwrap_err().why.contains(name), "{name}");
         }
+    }
+
+    fn headers_identity<const N: usize>(fields: [(&str, &str); N]) -> Result<String> {
+        let arguments = table(fields.map(|(name, value)| (name, text(value))));
+        Ok(Settings::of_built_in("amq.headers").unwrap().binding("", &arguments)?.1)
+    }
+
+    #[test]
+    fn a_binding_cannot_take_the_place_of_another() {
+        assert_ne!(headers_identity([("a", "1\0b\x002")]), headers_identity([("a", "1"), ("b", "2")]));
+    }
+
+    #[test]
+    fn a_binding_by_a_value_that_is_too_long_to_be_compared_is_refused() {
+        assert!(headers_identity([("a", &"x".repeat(COPIED_VALUE_MAX))]).is_ok());
+        assert!(headers_identity([("a", &"x".repeat(COPIED_VALUE_MAX + 1))]).is_err());
     }
 }
