@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 
 use amq_protocol::{
     frame::{AMQPFrame, frame_len, gen_frame, parse_frame, serialized_len},
-    protocol::{AMQPClass, basic, constants},
+    protocol::{AMQPClass, basic, channel, constants},
 };
 use bruit_wire::nsq::{Content, HeaderBlock};
 
 use super::{
     Code, Exception, Result,
+    frames::PROPERTIES_AT,
     message::{self, DIRECT_REPLY},
 };
 
-/// Where a content header has its properties, and `basic.qos` its `prefetch-size`, counted from the start of the payload.
-const PROPERTIES_AT: usize = 12;
+/// Where `basic.qos` has its `prefetch-size`, counted from the start of the payload.
 const PREFETCH_SIZE: std::ops::Range<usize> = 4..8;
 
 /// What a client has sent on a channel.
@@ -71,6 +71,21 @@ impl Publish {
     }
 }
 
+impl Begun {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Method(method) => method.exchange.len() + method.routing_key.len(),
+            Self::Body(publish, _) => publish.as_ref().map_or(0, Publish::bytes),
+        }
+    }
+
+    /// Whether a method may come in place of the missing frames. A client that has heard that its channel closes need not finish.
+    fn gives_way_to(&self, method: &AMQPClass) -> bool {
+        use channel::AMQPMethod::{Close, CloseOk};
+        matches!(self, Self::Body(None, _)) || matches!(method, AMQPClass::Channel(Close(_) | CloseOk(_)))
+    }
+}
+
 impl Decoder {
     pub const fn new(frame_max: usize, channel_max: u16, size_max: usize) -> Self {
         Self { frame_max, channel_max, size_max, begun: BTreeMap::new(), held: 0 }
@@ -117,19 +132,38 @@ impl Decoder {
         }
 
         let parsed = parse_frame(frame).ok().map(|(_, parsed)| parsed);
+        match &parsed {
+            Some(parsed @ AMQPFrame::Method(..)) if !parsed.is_valid() => {
+                let why = format!("this method does not belong on channel {channel}");
+                return Err(Code::CommandInvalid.because(why));
+            }
+            Some(AMQPFrame::InvalidHeartbeat(_)) => {
+                return Err(Code::FrameError.because("a heartbeat belongs on channel 0"));
+            }
+            Some(parsed) if !parsed.is_valid() => return Err(unexpected(channel)),
+            _ => {}
+        }
         // It reads a NUL in a short string, but does not write one. Such a message could be confirmed, and never be delivered.
         let parsed = parsed.filter(|it| serialized_len(gen_frame(it)).is_ok()).ok_or_else(|| {
             Code::SyntaxError.because(
                 "a frame is malformed, has a short string with a NUL or that is not UTF-8, or nests tables more than 64 deep",
             )
         })?;
-        let incoming = match (parsed, self.begun.remove(&channel)) {
+        let begun = self.begun.remove(&channel).inspect(|it| self.held -= it.bytes());
+        let incoming = match (parsed, begun) {
             (AMQPFrame::Heartbeat, None) => None,
-            (AMQPFrame::Method(_, method), None) => self.take_method(channel, method, payload)?,
-            (AMQPFrame::Header(_, header), Some(Begun::Method(method)))
-                if header.class_id == basic::CLASS_ID =>
+            (AMQPFrame::Method(_, method), begun)
+                if begun.as_ref().is_none_or(|it| it.gives_way_to(&method)) =>
             {
+                self.take_method(channel, method, payload)?
+            }
+            (AMQPFrame::Header(_, header), Some(Begun::Method(method))) => {
                 let encoded = payload.get(PROPERTIES_AT..).unwrap_or_default();
+                if message::has_unknown_flags(encoded) {
+                    return Err(
+                        Code::SyntaxError.because("a content header announces properties that do not exist")
+                    );
+                }
                 let publish = self.begin_publish(method, (&header.properties, encoded), header.body_size);
                 self.await_body(channel, publish, header.body_size)
             }
@@ -144,7 +178,7 @@ impl Decoder {
                 if publish.immediate {
                     return Err(Code::NotImplemented.because("immediate=true").in_method(Publish::METHOD));
                 }
-                self.begun.insert(channel, Begun::Method(publish));
+                self.hold(channel, Begun::Method(publish));
                 Ok(None)
             }
             // The library discards this field.
@@ -188,10 +222,14 @@ impl Decoder {
             Err(why) => (None, Some(Incoming::Refused(why.in_method(Publish::METHOD)))),
         };
         if body_size > 0 {
-            self.held += publish.as_ref().map_or(0, Publish::bytes);
-            self.begun.insert(channel, Begun::Body(publish, body_size));
+            self.hold(channel, Begun::Body(publish, body_size));
         }
         incoming
+    }
+
+    fn hold(&mut self, channel: u16, begun: Begun) {
+        self.held += begun.bytes();
+        self.begun.insert(channel, begun);
     }
 
     fn take_body(&mut self, channel: u16, chunk: &[u8]) -> Result<Option<Incoming>> {
@@ -266,12 +304,38 @@ mod tests {
     }
 
     #[test]
+    fn a_client_need_not_finish_a_publish_on_a_channel_that_closes() {
+        const CLOSE_OK: &[u8] = b"\x01\0\x01\0\0\0\x04\0\x14\0\x29\xce";
+        // After the method, the header, and the first frame of the body.
+        for end in [18, 40, 40 + 4096] {
+            for len in [9_000, 11_000] {
+                let begun = &publish(1, &[0, 0], &vec![7; len])[..end];
+                assert_eq!(decoded(begun, 100).1 > 0, len == 9_000 || end == 18);
+                let (all, held) = decoded(&[begun, CLOSE_OK, &publish(1, &[0, 0], b"x")].concat(), 100);
+                assert!(
+                    matches!(&all[..], [.., Ok(Incoming::Method(_)), Ok(Incoming::Publish(_))]),
+                    "{all:?}"
+                );
+                assert_eq!(held, 0);
+            }
+        }
+
+        // Any other method may only cut off one that was refused.
+        let cut_off = |len| [&publish(1, &[0, 0], &vec![7; len])[..40], &publish(1, &[0, 0], b"x")].concat();
+        assert!(decoded(&cut_off(11_000), 100).0.pop().unwrap().is_ok());
+        assert_eq!(decoded(&cut_off(9_000), 100).0.pop().unwrap().unwrap_err(), Code::UnexpectedFrame);
+    }
+
+    #[test]
     fn what_could_not_be_delivered_or_does_not_fit_ends_the_connection() {
         let with_nul = publish(1, b"\x80\x00\x03a\0b", b"x");
         let twice = [&publish(1, &[0, 0], b"x")[..18], &publish(1, &[0, 0], b"x")].concat();
         for (bytes, code) in [
             (&with_nul[..], Code::SyntaxError),
+            (&publish(1, &[0, 1], b"x"), Code::SyntaxError),
             (&twice, Code::UnexpectedFrame),
+            (b"\x01\0\0\0\0\0\x04\0\x14\0\x29\xce", Code::CommandInvalid),
+            (b"\x08\0\x01\0\0\0\0\xce", Code::FrameError),
             (&publish(9, &[0, 0], b"x"), Code::NotAllowed),
             (b"\x03\0\x01\x7f\xff\xff\xff", Code::FrameError),
             (b"AMQP\0\0\x09\x01", Code::FrameError),

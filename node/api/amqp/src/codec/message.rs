@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use amq_protocol::{
+    frame::serialized_len,
     protocol::basic::{AMQPProperties, gen_properties, parse_properties},
     types::{AMQPValue, FieldTable},
 };
@@ -24,7 +25,7 @@ pub const DIRECT_REPLY: &str = "amq.rabbitmq.reply-to";
 pub const TTL_MAX: u64 = 315_360_000_000;
 /// Most of an application's headers that are copied, and the longest value, in bytes. Consumers of AMQP get all in any case.
 const COPIED_MAX: usize = 128;
-const COPIED_VALUE_MAX: usize = 1024;
+pub const COPIED_VALUE_MAX: usize = 1024;
 /// Headers that begin like this are the nodes' own.
 const RESERVED: [&str; 3] = ["amqp.", "aws.", "bruit."];
 const CONTENT_TYPE: &str = "content-type";
@@ -56,6 +57,18 @@ pub fn check(properties: &AMQPProperties) -> Result {
             .because(format!("the header {name} is not supported: publish once for each routing key"))),
         None => Ok(()),
     }
+}
+
+/// Whether encoded properties have a flag beyond the fourteenth. The library ignores it, but a consumer's would read on and fail.
+pub fn has_unknown_flags(encoded: &[u8]) -> bool {
+    encoded.get(1).is_some_and(|flags| flags & 0b11 != 0)
+}
+
+/// Read stored properties. `None` for those that the decoder would have refused, which another protocol has forged.
+fn read_properties(encoded: &[u8]) -> Option<AMQPProperties> {
+    let ([], properties) = parse_properties(encoded).ok()? else { return None };
+    let is_valid = !has_unknown_flags(encoded) && serialized_len(gen_properties(&properties)).is_ok();
+    is_valid.then_some(properties)
 }
 
 fn time_to_live(text: &str) -> Option<u64> {
@@ -142,10 +155,7 @@ impl<'a> Delivered<'a> {
     /// Read a message of the `queue`, whichever protocol has published it.
     pub fn of(headers: Headers<'a>, queue: &'a str) -> Self {
         let text = |name| headers.get(name).map(String::from_utf8_lossy);
-        let parsed = headers.get(PROPERTIES).and_then(|encoded| match parse_properties(encoded) {
-            Ok(([], properties)) => Some((properties, encoded)),
-            _ => None,
-        });
+        let parsed = headers.get(PROPERTIES).and_then(|encoded| Some((read_properties(encoded)?, encoded)));
         // Only a node that has checked `user_id` sets that header.
         let is_genuine = |(properties, _): &(AMQPProperties, _)| {
             properties
@@ -183,7 +193,7 @@ impl<'a> Delivered<'a> {
 
     /// The bytes of the properties.
     pub fn encoded(&self) -> Cow<'a, [u8]> {
-        // Only forged ones cannot be written.
+        // They were found writable when they were read, and every change goes through `short`.
         let encode = || gen_properties(&self.properties)(Vec::new().into()).map_or(vec![0, 0], |it| it.write);
         self.encoded.map_or_else(|| encode().into(), Cow::Borrowed)
     }
@@ -251,5 +261,16 @@ mod tests {
         assert_eq!((&*delivered.exchange, &*delivered.routing_key), ("", "q"));
         assert_eq!(delivered.properties.content_type(), &Some(short("text/plain")));
         assert_eq!(delivered.properties.headers(), &Some(table([("trace", text("7"))])));
+    }
+
+    #[test]
+    fn forged_properties_that_no_client_could_have_sent_are_ignored() {
+        for (forged, is_used) in
+            [(&b"\x80\0\x01a"[..], true), (b"\x80\0\x01\0", false), (b"\x80\x01\x01a", false)]
+        {
+            let mut block = HeaderBlock::default();
+            block.add(PROPERTIES, forged).unwrap();
+            assert_eq!(*Delivered::of(block.headers(), "q").encoded() == *forged, is_used, "{forged:?}");
+        }
     }
 }
