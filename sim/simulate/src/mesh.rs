@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_chaos::{Message, Nemesis};
+use bruit_chaos::{Message, Nemesis, amqp_client};
 use bruit_env::exit::{self, Exiting};
 use bruit_plans::report::Report;
 use bruit_wire::is_valid_name;
@@ -258,5 +258,16 @@ impl Net {
         sleep(Duration::from_millis(1)).await;
         let conn = self.mesh.0.nemesis.connect_http(&self.name, node)?;
         Ok(tokio::io::join(conn.reader, conn.writer))
+    }
+
+    /// The AMQP client of bruit's own tests. This may change with any release.
+    #[doc(hidden)]
+    pub async fn connect_amqp(
+        &self,
+        node: &str,
+        heartbeat_s: u16,
+    ) -> anyhow::Result<amqp_client::Connection> {
+        sleep(Duration::from_millis(1)).await;
+        self.mesh.0.nemesis.connect_amqp(&self.name, node, heartbeat_s).await
     }
 }

@@ -21,6 +21,7 @@ mod moving;
 mod options;
 mod overload;
 mod placement;
+mod probes;
 mod readers;
 mod replica_search;
 mod replicas;

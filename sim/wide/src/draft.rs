@@ -32,6 +32,11 @@ impl Fault {
         self.words.split(' ').nth(1).unwrap_or_default()
     }
 
+    /// The same fault for `another` target, if it names this `one`.
+    pub(crate) fn aimed_at(&self, one: &str, another: &str) -> Option<Self> {
+        self.words.contains(one).then(|| Self::new(self.at_ms, self.words.replace(one, another)))
+    }
+
     /// Add the clause `with`.
     pub(crate) fn add_detail(&mut self, detail: &str) {
         self.words += &format!(" with {detail}");
@@ -126,6 +131,15 @@ impl Draft {
     pub(crate) fn remove_below(&mut self, key: &str) {
         let prefix = format!("{key}.");
         self.entries.retain(|(known, _)| !known.starts_with(&prefix));
+    }
+
+    /// Give `another` key all that is below this `one`.
+    pub(crate) fn copy_below(&mut self, one: &str, another: &str) {
+        for (key, value) in self.entries.clone() {
+            if let Some(rest) = key.strip_prefix(one).filter(|rest| rest.starts_with('.')) {
+                self.put(&format!("{another}{rest}"), value);
+            }
+        }
     }
 
     pub(crate) fn sort_entries(&mut self) {

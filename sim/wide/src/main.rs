@@ -5,11 +5,12 @@
 //!
 //! [`sweep`] runs many seeds and counts the [`pairs`] and [`paths`] that they reach, and [`single`]
 //! shrinks one that fails. [`links`] makes a plan's network slow, and [`cpus`] its hosts. [`stalls`] stop one now and then, and
-//! [`replacements`] some for good.
+//! [`replacements`] some for good. [`amqp`] adds the clients of that protocol.
 //!
 //! **Invariant:** a plan takes a disk only once the mesh has said that it can go, or else takes just one and excuses what was
 //! acknowledged on that alone, or sends SIGTERM first. So every loss is the nodes' fault.
 
+mod amqp;
 mod buffers;
 mod changes;
 mod clones;
@@ -87,6 +88,9 @@ struct Cli {
     /// Replace hosts of every plan, up to half of them at once. With `--narrow`: draw tiny plans about that.
     #[arg(long, conflicts_with_all = ["file", "storage", "lost_disk", "pub_sub"])]
     replacements: bool,
+    /// Give every plan AMQP clients. With `--narrow`: draw tiny plans about those.
+    #[arg(long, conflicts_with_all = ["file", "storage", "buffers", "lost_disk", "pub_sub", "older"])]
+    amqp: bool,
     /// Shrink the failure of this check, instead of the first one.
     #[arg(long, conflicts_with = "seeds")]
     check: Option<String>,
@@ -138,7 +142,7 @@ fn run(cli: &Cli) -> Result<bool> {
     let hosts = cli.print.unwrap_or(Hosts::Simulated);
     ensure!(cli.older.is_none() || hosts == Hosts::Real, "only real hosts can run another binary");
     let older = cli.older.as_deref().map(std::path::absolute).transpose()?;
-    let recipe = Recipe { size, hosts, slow, older };
+    let recipe = Recipe { size, hosts, slow, amqp: cli.amqp, older };
     if cli.print.is_some() {
         write!(io::stdout(), "{}", recipe.draw(seed.unwrap_or(1))?)?;
         return Ok(true);

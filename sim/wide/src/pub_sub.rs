@@ -35,6 +35,15 @@ struct PubSub {
 
 /// A seed's narrow plan.
 pub(crate) fn draw(seed: u64) -> Draft {
+    hosts(seed).with_topics()
+}
+
+/// The nodes and faults of that plan.
+pub(crate) fn draw_hosts(seed: u64) -> Draft {
+    hosts(seed).draft
+}
+
+fn hosts(seed: u64) -> PubSub {
     let mut dice = Dice::new(seed);
     let nodes = if dice.chance(700) { 3 } else { 2 };
     let mut draft = Draft::narrow(seed, dice.between(10_000, 20_000));
@@ -44,7 +53,7 @@ pub(crate) fn draw(seed: u64) -> Draft {
 
     let mut pub_sub = PubSub::new(draft, (1..=nodes).map(|it| format!("n{it}")).collect());
     pub_sub.trouble();
-    pub_sub.with_topics()
+    pub_sub
 }
 
 /// Add both topics to a wide plan.

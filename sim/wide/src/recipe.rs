@@ -6,7 +6,7 @@ use anyhow::Result;
 use bruit_plans::plan::{Mode, Plan};
 
 use crate::{
-    buffers, clones, combined, cpus, damaged,
+    amqp, buffers, clones, combined, cpus, damaged,
     draft::Draft,
     faults::Size,
     links,
@@ -20,6 +20,8 @@ pub(crate) struct Recipe {
     pub(crate) size: Size,
     pub(crate) hosts: Hosts,
     pub(crate) slow: Slow,
+    /// Whether every plan has AMQP clients, and not only those whose seeds choose them.
+    pub(crate) amqp: bool,
     /// The binary of another version, which one node runs. That takes real hosts.
     pub(crate) older: Option<PathBuf>,
 }
@@ -37,7 +39,7 @@ impl Recipe {
     /// The ordinary plans of a size, for the simulation.
     #[cfg(test)]
     pub(crate) fn of(size: Size) -> Self {
-        Self { size, hosts: Hosts::Simulated, slow: Slow::default(), older: None }
+        Self { size, hosts: Hosts::Simulated, slow: Slow::default(), amqp: false, older: None }
     }
 
     /// The plan of a seed, for the simulation.
@@ -56,12 +58,18 @@ impl Recipe {
 
         // Of eight narrow plans, one is only about stalls and one about replacements.
         let Self { size, slow, .. } = *self;
-        let mut draft = if size == Size::Narrow && (slow.replacements || (seed % 8 == 4 && !slow.stalls)) {
+        let mut draft = if size == Size::Narrow && self.amqp {
+            self.add_trouble(amqp::draw(seed))?
+        } else if size == Size::Narrow && (slow.replacements || (seed % 8 == 4 && !slow.stalls)) {
             replacements::draw(seed)
         } else if size == Size::Narrow && (slow.stalls || seed.is_multiple_of(8)) {
             stalls::draw(seed)
         } else {
-            self.add_trouble(self.base(seed))?
+            let mut draft = self.base(seed);
+            if self.amqp || (matches!(size, Size::Full | Size::Short) && amqp::is_drawn(seed)) {
+                amqp::add(&mut draft);
+            }
+            self.add_trouble(draft)?
         };
         draft.set("recovery", true);
         Ok(draft)

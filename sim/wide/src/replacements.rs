@@ -317,7 +317,7 @@ mod tests {
     #[test]
     fn another_binary_neither_gets_the_setting_nor_has_to_pass_anything_on() {
         let (older, slow) = (std::env::current_exe().ok(), Slow { replacements: true, ..Slow::default() });
-        let recipe = Recipe { size: Size::Full, hosts: Hosts::Real, slow, older };
+        let recipe = Recipe { size: Size::Full, hosts: Hosts::Real, slow, amqp: false, older };
         let all = String::from_iter((1..=30).map(|seed| recipe.draw(seed).unwrap().to_string()));
         assert!(
             ["replace n2", "destroy n1", "n2.forget_after"].iter().all(|words| all.contains(words)),

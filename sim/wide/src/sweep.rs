@@ -60,6 +60,7 @@ pub(crate) fn run(seeds: &Seeds, count: u64, recipe: &Recipe) -> Result<bool> {
             Size::Narrow | Size::Buffers | Size::LostDisk | Size::NarrowLostDisk | Size::NarrowPubSub
         ),
         expected_checks: match size {
+            Size::Narrow if recipe.amqp => vec!["lost", "bindings", "exclusive"],
             Size::Narrow if slow.replacements => vec!["lost", "false_alarm", "growth"],
             Size::Narrow if slow.stalls => vec!["lost", "recovery"],
             _ => expected_checks(size),
@@ -151,7 +152,7 @@ impl Totals {
                 let first = Vec::from_iter(seeds.iter().take(NAMED).map(u64::to_string)).join(" ");
                 text += &format!("{:5}  {check:15} {first}\n", seeds.len());
             }
-            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow|--buffers] [--slow-links|--slow-cpus|--stalls|--replacements|--lost-disk|--pub-sub] --seed SEED --check CHECK --out FOLDER\n";
+            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow|--buffers] [--slow-links|--slow-cpus|--stalls|--replacements|--lost-disk|--pub-sub] [--amqp] --seed SEED --check CHECK --out FOLDER\n";
         }
         text.extend(
             self.missed().iter().map(|path| format!("FAILED: no seed has reached this path: {path}\n")),
