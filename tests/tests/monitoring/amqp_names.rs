@@ -1,4 +1,10 @@
-//! AMQP's queues, exchanges and bindings in commands, metrics and the page's data. An administrator's policies declare them here.
+//! AMQP's queues, exchanges and bindings in commands, metrics and the page's data. Most are declared as policies here.
+
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    time::Duration,
+};
 
 use bruit_tests::{
     Mesh, Node, Options,
@@ -174,4 +180,87 @@ fn only_an_administrator_changes_what_amqp_has_declared() {
         status("nosy", "/policies/set?pattern=pay.a/amqp&key=amqp-dead-letters&value=exchange%3Dx"),
         403
     );
+}
+
+/// Just enough of an AMQP client to declare and consume, on channel 1.
+struct Amqp(TcpStream);
+
+impl Amqp {
+    fn connect(node: &Node) -> Self {
+        let mut client = Self(TcpStream::connect(node.tcp_address()).unwrap());
+        client.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        client.0.write_all(b"AMQP\0\0\x09\x01").unwrap();
+        client.expect(10, 10);
+        client.send(0, 10, 11, b"\0\0\0\0\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US");
+        client.expect(10, 30);
+        client.send(0, 10, 31, b"\0\x01\0\x02\0\0\0\0");
+        client.send(0, 10, 40, b"\x01/\0\0");
+        client.expect(10, 41);
+        client.send(1, 20, 10, b"\0");
+        client.expect(20, 11);
+        client
+    }
+
+    /// Call a method whose arguments are a ticket, these names, flags and an empty table.
+    fn call(&mut self, (class, method): (u8, u8), names: &[&str], flags: u8) {
+        let names = names.iter().flat_map(|name| [name.len() as u8].into_iter().chain(name.bytes()));
+        self.send(
+            1,
+            class,
+            method,
+            &Vec::from_iter([0, 0].into_iter().chain(names).chain([flags, 0, 0, 0, 0])),
+        );
+        self.expect(class, method + 1);
+    }
+
+    fn send(&mut self, channel: u8, class: u8, method: u8, arguments: &[u8]) {
+        let len = (arguments.len() as u32 + 4).to_be_bytes();
+        self.0
+            .write_all(&[&[1, 0, channel][..], &len, &[0, class, 0, method], arguments, &[0xce]].concat())
+            .unwrap();
+    }
+
+    fn expect(&mut self, class: u8, method: u8) {
+        let mut head = [0; 7];
+        self.0.read_exact(&mut head).unwrap();
+        let mut frame = vec![0; u32::from_be_bytes(head[3..].try_into().unwrap()) as usize + 1];
+        self.0.read_exact(&mut frame).unwrap();
+        assert_eq!(frame[..4], [0, class, 0, method], "{}", String::from_utf8_lossy(&frame));
+    }
+}
+
+#[test]
+fn other_nodes_show_an_exclusive_queue_and_count_consumers_while_their_connection_lasts() {
+    const DECLARE_EXCHANGE: (u8, u8) = (40, 10);
+    const DECLARE: (u8, u8) = (50, 10);
+    const BIND: (u8, u8) = (50, 20);
+    const CONSUME: (u8, u8) = (60, 20);
+    const EXCLUSIVE: u8 = 4;
+
+    let mesh = Mesh::start_with(2, &Options::new().arg("--warn-after=1s"));
+    let (node, mut client) = (&mesh[1], Amqp::connect(&mesh[0]));
+    client.call(DECLARE_EXCHANGE, &["logs", "fanout"], 0);
+    client.call(DECLARE, &["me@here"], EXCLUSIVE);
+    client.call(BIND, &["me@here", "logs", ""], 0);
+    client.call(DECLARE, &["work"], 0);
+    for tag in ["a", "b", "c"] {
+        client.call(CONSUME, &["work", tag], 0);
+    }
+    said(node, &["pub", "amq.x.logs", "hello"]);
+
+    let consumers =
+        || node.http().get("/mesh/queues?topic=work").json()["topics"][0]["channels"][0]["consumers"].clone();
+    assert_eq!(consumers(), 3);
+    let screen = node.http().get("/ui/data?rows=10&clients=1&fresh=1&again=1").json();
+    assert_eq!(screen["clients"].as_array().unwrap().iter().filter(|it| it["topic"] == "work").count(), 3);
+    assert!(screen["amqp_labels"].to_string().contains("me@here (exclusive)"), "{screen}");
+    assert!(table(node, &["channels"]).contains("\nme@here (exclusive)/amqp  1 "));
+    assert!(table(node, &["find", "me@here", "hello"]).starts_with("me@here (exclusive) "));
+    assert!(table(node, &["route", "ls"]).contains("binding kept at that host"));
+    assert!(!said(node, &["export"]).contains("me_here"));
+    doctor_says(node, 0, "");
+
+    drop(client);
+    wait::until("the consumers have gone", || consumers() == 0);
+    wait::until("the queue has gone", || !table(node, &["channels"]).contains("me@here"));
 }

@@ -13,6 +13,7 @@ use bruit_queues::messages::{
 };
 use bruit_wire::{
     TopicName,
+    amqp::Kind,
     human::{counted, grouped},
 };
 use clap::Args;
@@ -219,6 +220,8 @@ fn told(story: &Story, found: &Found, is_wide: bool) -> String {
     }
     if story.has_hidden_channels {
         lines.push("  -> further channels are not shown".to_owned());
+    } else if story.channels.is_empty() && Kind::of(&story.topic) == Some(Kind::Exchange) {
+        lines.push("  -> the exchange has passed it on to the queues whose bindings it fits".to_owned());
     } else if story.channels.is_empty() {
         lines.push("  -> the topic has no channel there yet".to_owned());
     }

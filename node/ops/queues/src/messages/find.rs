@@ -240,13 +240,18 @@ pub async fn search_here(node: &NodeParts, topics: &[TopicName], find: &Find) ->
     match cursor.nodes.iter().find(|(node, _)| *node == me) {
         None if !cursor.nodes.is_empty() => Ok(Part { has_topics: true, ..Part::default() }),
         // One more shows that there are more.
-        position => search::search(node, topics, find, find.count + 1, position.map(|(_, it)| it)).await,
+        position => {
+            let part = search::search(node, topics, find, find.count + 1, position.map(|(_, it)| it)).await?;
+            let amqp_labels = node.watch.labels(part.messages.iter().map(|story| story.topic.as_str()));
+            Ok(Part { amqp_labels, ..part })
+        }
     }
 }
 
 impl Found {
     fn add(&mut self, part: Part) {
         self.messages.extend(part.messages);
+        self.amqp_labels.extend(part.amqp_labels);
         self.searched += part.searched;
         self.note_reach(part.oldest_ms, part.gone);
     }

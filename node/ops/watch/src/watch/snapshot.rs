@@ -12,7 +12,6 @@ use super::{
     charts::{ChartRange, STEP_MS},
     collect::DEAD_LETTER_QUEUES_MAX,
     findings::{Condition, Finding},
-    labels::Labels,
     pasts::{self, split_queue},
     report::{Activity, Backlog, DeadLetters, HostFigures, Lapses, NodeReport, Past, ReportQuery, Sums},
     rows::{ChannelRow, ClientRow, Place, TopicRow, add_series},
@@ -53,8 +52,9 @@ pub struct Snapshot {
     pub unanswered: Vec<String>,
     /// Nodes or consumers that started too recently to know whether something is wrong.
     pub unsettled: Vec<String>,
-    #[serde(skip_serializing_if = "Labels::is_empty")]
-    pub amqp_labels: Labels,
+    /// What to call the topics in it that are AMQP's.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub amqp_labels: BTreeMap<String, String>,
 }
 
 /// The time axis that all series share.

@@ -45,7 +45,6 @@ pub(crate) async fn find(call: Call) -> Answer {
         .ok_or(ApiError::bad("write pattern=TOPIC into the URL, with * for any characters"))?;
     let mut result = call.queues().find(call.reach(), &pattern, find, rights(&call)).await?;
     hide_channels(&call, &mut result.messages);
-    result.amqp_labels = call.state.watch.labels(result.messages.iter().map(|story| story.topic.as_str()));
     Ok(reply::json(&Echoed { result, period }))
 }
 

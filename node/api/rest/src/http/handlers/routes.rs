@@ -5,7 +5,7 @@ use bruit_fetch::message_headers;
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_policy::{Policy, Route, TARGETS_MAX, When, amqp::Binding, is_route};
 use bruit_watch::watch::labels::Labels;
-use bruit_wire::{TopicName, auth::Grant, nsq::Content};
+use bruit_wire::{TopicName, amqp::node_of, auth::Grant, nsq::Content};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
@@ -66,8 +66,12 @@ impl RouteRow {
             When::Only(text) => Self { only: Some(text), ..row },
             When::Otherwise => Self { otherwise: true, ..row },
             When::Bound(ref binding) => {
-                let binding =
-                    if *binding == Binding::Any { "fanout".to_owned() } else { binding.to_string() };
+                let binding = match binding {
+                    // That host has the bindings of its exclusive queues, and chooses among the messages.
+                    _ if node_of(&row.target).is_some() => "kept at that host".to_owned(),
+                    Binding::Any => "fanout".to_owned(),
+                    other => other.to_string(),
+                };
                 Self { binding: Some(binding), key: Some(route.to_policy().key), ..row }
             }
         }

@@ -48,6 +48,8 @@ pub struct Part {
     /// Whether messages have moved to or from it since its last part, and so may be searched nowhere.
     pub(super) has_changed: bool,
     pub(super) next: Option<Position>,
+    /// Only its own node knows the name of an exclusive queue.
+    pub(super) amqp_labels: BTreeMap<String, String>,
 }
 
 /// Search until `count` messages are found, or enough is read.

@@ -39,6 +39,8 @@ export const link = (to, ...children) => h('a', { href: address(...to) }, childr
 /** Whether the end of a route is a topic with a screen, and neither a pattern nor the exclusive queues of a host. */
 export const isTopic = (name) => !name.includes('*') && !/^amq\.n\.[0-9a-f]{16}\./.test(name)
 
+export const isExchange = (name) => /^amq\.(v\.[^.]+\.)?x\./.test(name)
+
 export const topicLink = (topic) => link(['topics', topic], labelOf(topic))
 
 /** A link to a node's screen, which a team does not have. */

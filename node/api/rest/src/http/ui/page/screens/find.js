@@ -6,7 +6,7 @@ import { count, counted, dated } from '../format.js'
 import { cancelling } from '../history.js'
 import { ask, query } from '../live.js'
 import { brief, headerLines, read, size, whole } from '../messages.js'
-import { address, badge, button, facts, heading, link, may, panel, search, table, topicLink } from '../parts.js'
+import { address, badge, button, facts, heading, isExchange, link, may, panel, search, table, topicLink } from '../parts.js'
 
 /** Most messages that are shown, and how long the nodes may take for one part of a search. */
 const [FOUND_MAX, PART] = [50, 30_000]
@@ -113,7 +113,11 @@ const story = (one, data, tools) =>
       label: `Channels of ${one.topic} ${one.id}`,
       id: (row) => row.channel,
       rows: one.channels,
-      empty: one.has_hidden_channels ? 'Your token opens none of its channels.' : 'The topic has no channel there yet.',
+      empty: one.has_hidden_channels
+        ? 'Your token opens none of its channels.'
+        : isExchange(one.topic)
+          ? 'The exchange has passed it on to the queues whose bindings it fits.'
+          : 'The topic has no channel there yet.',
       columns: [
         { name: 'Channel', cell: (row) => link([row.state === 'dead' ? 'letters' : 'topics', one.topic, row.channel], row.channel) },
         { name: 'State', cell: (row) => badge(...(states[row.state] ?? ['', row.state])) },

@@ -5,7 +5,7 @@ import { flow, neighboursOf } from '../flow.js'
 import { bytes, count, countSum, counted, rate, rateSum } from '../format.js'
 import { replaying, skipping } from '../history.js'
 import { labelOf } from '../live.js'
-import { ailment, backlogOf, badge, button, copies, crumbs, drops, figures, finder, findings, heading, link, listing, may, mayAdminister, panel, ranges, waitReason, wallButton } from '../parts.js'
+import { ailment, backlogOf, badge, button, copies, crumbs, drops, figures, finder, findings, heading, isExchange, link, listing, may, mayAdminister, panel, ranges, waitReason, wallButton } from '../parts.js'
 import { liveTail } from '../tail.js'
 import { holding, quotas } from './policies.js'
 import { routesOf, routing } from './routes.js'
@@ -115,8 +115,6 @@ function numbers(topic, data, state, set, tools) {
     routing(data, set, tools, name, true),
   ]
 }
-
-const isExchange = (name) => /^amq\.(v\.[^.]+\.)?x\./.test(name)
 
 /** Messages wait for a first channel; any consumer makes one. */
 const unread = (name, { nodes, node }) => [
