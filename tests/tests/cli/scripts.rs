@@ -63,6 +63,11 @@ fn chaos_gives_a_program_time_to_start_and_to_stop() {
 }
 
 #[test]
+fn chaos_judges_workers_over_amqp() {
+    python(&["cli/amqp_workers.py"], &[Need::Python]);
+}
+
+#[test]
 fn chaos_raises_no_false_alarm() {
     python(&["cli/chaos.py", "Allowed"], CHAOS);
 }

@@ -64,6 +64,12 @@ topics.receipts.channels = ["sqs"]
 producers.shop = { topic = "orders", rate = "4/s" }
 consumers.mail.channel = "receipts/sqs"
 """
+INVOICES = """
+topics.orders.channels = ["amqp"]
+topics.receipts.channels = ["amqp"]
+producers.shop = { topic = "orders", rate = "4/s" }
+consumers.mail.channel = "receipts/amqp"
+"""
 SHIPPING = """
 topics.orders.channels = ["billing"]
 topics.shipments.channels = ["carrier"]
@@ -101,6 +107,10 @@ TWINS = {
         for way in ("pull", "sqs", "nsq", "push")
     },
     "partial-batch": payments("sqs", "partial-batch"),
+    **{
+        f"{bug}-amqp": Twins([*python("amqp", "twins/invoices.py"), bug], INVOICES, "orders are wrong")
+        for bug in ("sigterm", "short-memory", "acks-first", "auto-ack", "marks-first", "dual-write", "forgets", "stays-away")
+    },
 }
 
 

@@ -277,7 +277,7 @@ async fn arguments_excuse_only_what_they_can_have_removed() {
         (&[], Some("90000"), Ok(2)),
         (&[("x-expires", "1000")], None, Ok(0)),
         (&[("x-max-length", "1")], None, not_counted),
-        (&[("x-max-length", "3")], None, Ok(2)),
+        (&[("x-max-length", "4")], None, Ok(2)),
         (&[("x-max-length", "1"), ("x-overflow", "reject-publish")], None, Ok(2)),
         (&[("x-delivery-limit", "0")], None, Ok(1)),
         (&[("x-dead-letter-exchange", "")], None, Ok(2)),
@@ -288,10 +288,7 @@ async fn arguments_excuse_only_what_they_can_have_removed() {
             .map(name)
             .fold(BasicProperties::default(), |it, ms| it.with_expiration(ms));
         talk.consume("orders", false);
-        for body in ["never delivered", "rejected", "requeued"]
-            .into_iter()
-            .filter(|it| *it != "rejected" || arguments.iter().all(|it| it.0 != "x-max-length"))
-        {
+        for body in ["never delivered", "rejected", "requeued"] {
             talk.offer("", "orders", properties.clone(), body);
             if body != "never delivered" {
                 talk.deliver(false, properties.clone(), body);
