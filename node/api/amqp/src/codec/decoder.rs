@@ -143,8 +143,7 @@ impl Decoder {
             Some(parsed) if !parsed.is_valid() => return Err(unexpected(channel)),
             _ => {}
         }
-        // It reads a NUL in a short string, but does not write one. Such a message could be confirmed, and never be delivered.
-        let parsed = parsed.filter(|it| serialized_len(gen_frame(it)).is_ok()).ok_or_else(|| {
+        let parsed = parsed.filter(can_be_written).ok_or_else(|| {
             Code::SyntaxError.because(
                 "a frame is malformed, has a short string with a NUL or that is not UTF-8, or nests tables more than 64 deep",
             )
@@ -252,6 +251,19 @@ impl Decoder {
     }
 }
 
+/// The library reads a NUL in a short string, but does not write one. Such a message could be confirmed, and never be delivered.
+fn can_be_written(frame: &AMQPFrame) -> bool {
+    use basic::AMQPMethod::{Ack, Nack, Publish, Reject};
+    // The methods that come with every message are not encoded just to find that out.
+    match frame {
+        AMQPFrame::Method(_, AMQPClass::Basic(Ack(_) | Nack(_) | Reject(_))) => true,
+        AMQPFrame::Method(_, AMQPClass::Basic(Publish(it))) => {
+            ![&it.exchange, &it.routing_key].iter().any(|text| text.as_str().contains('\0'))
+        }
+        _ => serialized_len(gen_frame(frame)).is_ok(),
+    }
+}
+
 fn unexpected(channel: u16) -> Exception {
     let why = format!(
         "a frame on channel {channel} is out of place: a publish is a method, a header and its body, in that order"
@@ -333,6 +345,7 @@ mod tests {
         for (bytes, code) in [
             (&with_nul[..], Code::SyntaxError),
             (&publish(1, &[0, 1], b"x"), Code::SyntaxError),
+            (b"\x01\0\x01\0\0\0\x0a\0\x3c\0\x28\0\0\0\x01\0\0\xce", Code::SyntaxError),
             (&twice, Code::UnexpectedFrame),
             (b"\x01\0\0\0\0\0\x04\0\x14\0\x29\xce", Code::CommandInvalid),
             (b"\x08\0\x01\0\0\0\0\xce", Code::FrameError),
