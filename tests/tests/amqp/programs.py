@@ -92,7 +92,7 @@ class Celery(Programs):
     def test_tasks_results_and_remote_control_with_flower_watching(self):
         nodes = self.mesh(3)
         words = [TOOLS / "celery", "-A", "celery_app", "flower", "--address=127.0.0.1", "--port=5555"]
-        flower = self.serve(nodes[2], *words, FLOWER_UNAUTHENTICATED_API="true")
+        self.serve(nodes[2], *words, FLOWER_UNAUTHENTICATED_API="true")
         workers = [self.worker(nodes[0], "a"), self.worker(nodes[1], "b")]
         for worker in workers:
             worker.says(r"@shop ready\.")
