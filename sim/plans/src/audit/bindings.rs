@@ -69,12 +69,10 @@ impl Judged<'_> {
         found.judge(check, 1);
         if !has_arrived {
             found.accuse(check, publish.answered, self.excuse(bind, publish), || {
-                format!(
-                    "{name}, bound at {} at {} ms, misses {}",
-                    schedule.name(bind.node),
-                    bind.over(),
-                    what()
-                )
+                let unbind = queue.unbinds.iter().find(|it| it.sent > publish.answered);
+                let unbound = unbind.map(|it| format!(" and unbound at {} ms", it.sent)).unwrap_or_default();
+                let (node, bound) = (schedule.name(bind.node), bind.over());
+                format!("{name}, bound at {node} at {bound} ms{unbound}, misses {}", what())
             });
         }
     }
