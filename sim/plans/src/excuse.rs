@@ -161,6 +161,8 @@ pub enum Excuse {
     LostUnheard,
     /// The node of the publish has stopped while it was cut off from that of the exclusive queue.
     StoppedApart,
+    /// The binding was made and removed while the node of the publish could not hear of it.
+    UnboundUnheard,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

@@ -100,6 +100,7 @@ impl Judged<'_> {
             self.queue.owner.is_some_and(|owner| self.has_stopped_apart(publish, owner)) => StoppedApart,
             earlier.any(|unbind| !Versions { plan, ledger }.wins_over(bind, Some(unbind))) => BeforeRoute,
             is_lasting && self.is_lost_unheard(bind, publish) => LostUnheard,
+            self.is_unbound_unheard(bind, publish) => UnboundUnheard,
             is_lasting && Some(publish.sent) <= stranded::excused_until(plan, ledger) => Stranded,
         }
     }
@@ -156,6 +157,15 @@ impl Judged<'_> {
             && publish.node != bind.node
             && schedule.any(&(publish.sent..=heard), takes_publish)
             || heard > bind.over() && schedule.harms_disk_of(bind.node, &(bind.sent..=heard))
+    }
+
+    /// Whether the binding was removed before faults let the node of the publish hear of it.
+    fn is_unbound_unheard(&self, bind: &Operation, publish: &Confirmed) -> bool {
+        let unheard = publish.answered..=self.schedule.ledger.heard_by(bind);
+        let around = bind.sent.saturating_sub(REJOIN_MS)..=bind.over();
+        publish.node != bind.node
+            && self.schedule.any(&around, |fault| hinders(fault, [publish.node, bind.node]))
+            && self.queue.unbinds.iter().any(|it| unheard.contains(&it.sent))
     }
 
     /// A node that closed connections at will would owe exclusive queues nothing.
