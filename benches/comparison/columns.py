@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from .amqp import BruitOverAmqp
 from .jetstream import JetStream
 from .rabbitmq import RABBITMQCTL, RabbitMq
 from .redis import Redis
@@ -25,6 +26,8 @@ COLUMNS = {
     "bruit-1-copy": Column("bruit, 1 copy", "bruit", Bruit, (3, "--copies=1")),
     "bruit-2-copies": Column("bruit, 2 copies", "bruit", Bruit, (3, "--copies=2")),
     "bruit-3-copies": Column("bruit, 3 copies", "bruit", Bruit, (3, "--copies=3")),
+    "bruit-amqp": Column("bruit over AMQP, 1 node", "bruit", BruitOverAmqp, (1, "--copies=1")),
+    "bruit-amqp-2-copies": Column("bruit over AMQP, 2 copies", "bruit", BruitOverAmqp, (3, "--copies=2")),
     "jetstream": Column("JetStream, default", "nats-server", JetStream, ({},)),
     "jetstream-synced": Column("JetStream, synced", "nats-server", JetStream, ({"sync_interval": "always"},)),
     "nsqd": Column("nsqd, default", "nsqd", Nsqd),
