@@ -7,7 +7,7 @@ use bruit_homes::Place;
 use bruit_http::{front::FORWARDED, reply::with_copies};
 use bruit_policy::Dedupe;
 use bruit_queues::{Accepted, SizeLimit};
-use bruit_wire::{nsq::HeaderBlock, refusal::Code};
+use bruit_wire::{amqp::USER_ID, nsq::HeaderBlock, refusal::Code};
 use http::{HeaderName, request::Parts};
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
@@ -204,8 +204,11 @@ impl<'a> Rules<'a> {
         let attributes = content::sent(request.message_attributes)?;
         self.size.check(body.len() + attributes.iter().map(Attribute::size).sum::<usize>())?;
         let trace = content::sent_trace(request.message_system_attributes)?;
-        let is_kept =
-            |it: &&Attribute<'_>| self.is_from_buffer || !it.name.eq_ignore_ascii_case(Dedupe::TIME);
+        // Only a node may say who has sent a message, and only a buffer when.
+        let is_kept = |it: &&Attribute<'_>| {
+            !it.name.eq_ignore_ascii_case(USER_ID)
+                && (self.is_from_buffer || !it.name.eq_ignore_ascii_case(Dedupe::TIME))
+        };
         attributes.iter().filter(is_kept).for_each(|attribute| attribute.add_to(&mut block));
         let time = request.bruit_time.filter(|_| self.is_from_buffer);
         if let Some(time) = time.filter(|_| block.headers().get(Dedupe::TIME).is_none()) {
