@@ -107,6 +107,15 @@ pub fn node_of(topic: &str) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
+/// The topic that an exchange, or a queue that is exclusive or auto-delete, would have as an ordinary queue. `None` for any other,
+/// and where the prefix of a virtual host stays the same.
+pub fn as_ordinary(topic: &str) -> Option<&str> {
+    match topic.strip_prefix(EXCLUSIVE) {
+        Some(at_node) => at_node.get(NODE_DIGITS + 1..),
+        None => topic.strip_prefix("amq.t.").or_else(|| topic.strip_prefix("amq.x.")),
+    }
+}
+
 /// The name behind the prefix if a topic can have it, and else its beginning with a hash of all of it.
 #[expect(clippy::expect_used, reason = "it has only valid characters, and is cut to fit")]
 fn fitted(prefix: &str, name: &str) -> TopicName {

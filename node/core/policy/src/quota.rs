@@ -1,5 +1,7 @@
 //! How much the topics that match a pattern may store together. Pure.
 
+use bruit_wire::amqp::as_ordinary;
+
 use super::{ERRORS, EVENTS, Policies, Value};
 
 pub const QUOTA: &str = "quota";
@@ -19,7 +21,15 @@ impl Policies {
     }
 
     /// Those that a topic counts against. The nodes' own topics have none: they have to say what has happened.
+    ///
+    /// AMQP's exchanges and temporary queues also count by their own names, since those are what a team may choose.
     pub fn quotas_of<'a, 't>(&'a self, topic: &'t str) -> impl Iterator<Item = Quota<'a>> + use<'a, 't> {
+        let by_name = as_ordinary(topic).into_iter().flat_map(|name| self.quotas_matching(name));
+        self.quotas_matching(topic)
+            .chain(by_name.filter(move |it| !self.quotas_matching(topic).any(|own| own == *it)))
+    }
+
+    fn quotas_matching<'a, 't>(&'a self, topic: &'t str) -> impl Iterator<Item = Quota<'a>> + use<'a, 't> {
         let may_have = !self.index.quotas.is_empty() && ![EVENTS, ERRORS].contains(&topic);
         let candidates = may_have.then(|| self.index.candidates(topic)).into_iter().flatten();
         candidates.filter_map(move |(policy, value)| match value {
@@ -46,6 +56,9 @@ mod tests {
         let policies = Policies::new(all.into_iter());
         let limits = |topic| Vec::from_iter(policies.quotas_of(topic).map(|it| it.limit));
         assert_eq!([limits("data.x"), limits("shop"), limits(EVENTS)], [vec![9, 2, 3], vec![3], vec![]]);
+        for of_amqp in ["amq.t.data.y", "amq.x.data.y", "amq.e.0123456789abcdef.data.y"] {
+            assert_eq!(limits(of_amqp), [3, 2]);
+        }
 
         for (own, expected) in [(vec![quota("data.x", "9B")], vec![3, 2, 9]), (vec![], vec![3, 2])] {
             let changed = policies.with_topics([("data.x", own)].into_iter());
