@@ -306,7 +306,7 @@ pub(crate) async fn start(
     let facts = server_facts(&figures, acceptor);
     let state = HttpState::new(figures, lookups, ports);
     let queues = Arc::clone(&state.as_ref().queues);
-    queues.router.keep_always(options.keep_routed);
+    queues.router.keep_always(options.keep_routed, queues.node().config.mesh.secret.is_some());
     let amqp = Amqp::start(&queues, facts.acceptor.clone(), &exiting);
     let (peers, served) = serve_http(http, state, gatekeeper, &exiting).await;
     deliveries.declarer.begin(&queues);

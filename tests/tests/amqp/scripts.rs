@@ -53,6 +53,11 @@ fn bad_input_ends_only_its_own_channel_or_connection() {
 }
 
 #[test]
+fn one_client_costs_no_message_and_no_other_client() {
+    long(&["amqp/neighbours.py"], &[]);
+}
+
+#[test]
 fn other_protocols_share_the_queues() {
     python(&["amqp/protocols.py"], &[]);
 }

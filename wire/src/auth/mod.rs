@@ -193,6 +193,16 @@ impl Grant {
         self.authorizations.iter().any(|allowed| allowed.publish && allowed.allows(topic, ""))
     }
 
+    /// Whether the owner may publish to every topic.
+    pub fn may_publish_anywhere(&self) -> bool {
+        self.authorizations.iter().any(|it| it.publish && it.has_topics("*") && it.allows("*", ""))
+    }
+
+    /// Whether the owner may publish to any topic or consume any, and not only look.
+    pub fn may_use_messages(&self) -> bool {
+        self.authorizations.iter().any(|it| it.publish || it.subscribe)
+    }
+
     /// Whether the owner may consume `channel` of `topic`.
     pub fn may_subscribe(&self, topic: &str, channel: &str) -> bool {
         self.authorizations.iter().any(|allowed| allowed.reads(topic) && allowed.has_channels(channel))

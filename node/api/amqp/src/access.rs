@@ -24,6 +24,8 @@ pub(crate) enum Right {
     /// To publish to a queue or exchange, or to get its messages.
     Use(TopicName),
     Publish(TopicName),
+    /// To have an exclusive queue with a generated name, or to publish to one.
+    Replies,
     /// To have dead letters go to whichever queue their routing keys name.
     PublishAnywhere,
     Consume(TopicName),
@@ -76,11 +78,15 @@ impl Right {
                 (grant.may_publish(topic) || grant.may_consume(topic), "publish or subscribe", topic, None)
             }
             Self::Publish(topic) => (grant.may_publish(topic.as_str()), "publish", topic.as_str(), None),
-            Self::PublishAnywhere => (grant.may_publish("*"), "publish", "*", None),
+            Self::PublishAnywhere => (grant.may_publish_anywhere(), "publish", "*", None),
             Self::Consume(topic) => {
                 (grant.may_subscribe(topic.as_str(), CHANNEL), "subscribe", topic.as_str(), Some(CHANNEL))
             }
             Self::Read(topic) => return reader.check_topic(topic.as_str()),
+            Self::Replies if grant.may_use_messages() => return Ok(()),
+            Self::Replies => {
+                return Err("the token has neither the permission publish nor subscribe".to_owned());
+            }
             Self::Admin if grant.may(Scope::Admin) => return Ok(()),
             Self::Admin => return Err("the token lacks the scope admin".to_owned()),
         };
@@ -191,6 +197,11 @@ impl Access {
 
     pub(crate) fn grant(&self) -> Option<Arc<Grant>> {
         self.state.lock().grant().cloned()
+    }
+
+    /// Whether it has a token without the scope `admin`.
+    pub(crate) fn is_team(&self) -> bool {
+        self.grant().is_some_and(|grant| !grant.may(Scope::Admin))
     }
 
     /// Fail unless the client has a right.

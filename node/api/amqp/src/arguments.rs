@@ -46,7 +46,7 @@ const QUEUE_TYPE: &str = "x-queue-type";
 const OWN_TOPIC: &str = "own-topic";
 
 /// The keys of a queue's policies, beside the carried ones.
-pub(crate) const QUEUE_KEYS: [&str; 6] = ["expire", UNUSED, "max-depth", "priority", "max-attempts", "lease"];
+const QUEUE_KEYS: [&str; 6] = ["expire", UNUSED, "max-depth", "priority", "max-attempts", "lease"];
 /// The shortest time of the policy `unused`, in ms.
 const EXPIRES_MIN: u64 = 1000;
 const TIMEOUT_MAX: u64 = LEASE_MAX - AMQP_MARGIN as u64;

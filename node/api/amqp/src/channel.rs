@@ -1,18 +1,23 @@
 //! A channel's task. It takes its methods in order, so each waits behind the changes before it, while other channels go on.
 //!
 //! [`publishing`] stores messages and confirms them, [`topology`] has the methods of queues and exchanges, and [`consuming`] those of
-//! consumers. Each [`consumer`] is a task of its own, and shares the channel's [`deliveries`].
+//! consumers. Each [`consumer`] is [`pulling`] in a task of its own, and shares the channel's [`deliveries`].
 
 mod consumer;
 mod consuming;
 mod deliveries;
 mod publishing;
+mod pulling;
 mod source;
 mod topology;
 
 use std::{convert::Infallible, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
-use amq_protocol::protocol::{AMQPClass, access, basic, channel, confirm};
+use amq_protocol::{
+    frame::serialized_len,
+    protocol::{AMQPClass, access, basic, channel, confirm, exchange, queue},
+    types::{FieldTable, generation::gen_field_table},
+};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
@@ -27,9 +32,10 @@ use crate::{
 
 /// A connection is not read while this many bytes wait for its channels.
 pub(crate) const QUEUED_MAX: usize = 256 * 1024;
-/// What a method counts for, and what a publish does beside its bytes. A method's table may take far more than its frame.
+/// What a method counts for, and what a publish does beside its bytes.
 const METHOD_BYTES: usize = 256;
-const TABLE_BYTES: usize = QUEUED_MAX / 4;
+/// A table can take so many times as much memory as its bytes in a frame.
+const TABLE_FACTOR: usize = 30;
 /// How often a channel with consumers or deliveries looks for deleted queues and timeouts.
 const TICK: Duration = Duration::from_secs(1);
 
@@ -70,16 +76,34 @@ pub(crate) fn ids(method: &AMQPClass) -> (u16, u16) {
     (method.get_amqp_class_id(), method.get_amqp_method_id())
 }
 
+/// The table of a method that a client sends on a channel.
+const fn arguments(method: &AMQPClass) -> Option<&FieldTable> {
+    use self::{basic::AMQPMethod as B, exchange::AMQPMethod as X, queue::AMQPMethod as Q};
+
+    match method {
+        AMQPClass::Basic(B::Consume(basic::Consume { arguments, .. }))
+        | AMQPClass::Queue(
+            Q::Declare(queue::Declare { arguments, .. })
+            | Q::Bind(queue::Bind { arguments, .. })
+            | Q::Unbind(queue::Unbind { arguments, .. }),
+        )
+        | AMQPClass::Exchange(
+            X::Declare(exchange::Declare { arguments, .. })
+            | X::Bind(exchange::Bind { arguments, .. })
+            | X::Unbind(exchange::Unbind { arguments, .. }),
+        ) => Some(arguments),
+        _ => None,
+    }
+}
+
 impl Command {
     fn bytes(&self) -> usize {
         match self {
             Self::Client(Incoming::Publish(publish)) => publish.bytes() + METHOD_BYTES,
-            Self::Client(Incoming::Method(method)) => match **method {
-                AMQPClass::Queue(_)
-                | AMQPClass::Exchange(_)
-                | AMQPClass::Basic(basic::AMQPMethod::Consume(_)) => TABLE_BYTES,
-                _ => METHOD_BYTES,
-            },
+            Self::Client(Incoming::Method(method)) => {
+                let len = arguments(method).and_then(|it| serialized_len(gen_field_table(it)).ok());
+                METHOD_BYTES + TABLE_FACTOR * len.unwrap_or(0) as usize
+            }
             Self::Client(Incoming::Refused(_)) | Self::Settle(_) => METHOD_BYTES,
         }
     }
@@ -95,8 +119,13 @@ impl Inbox {
     }
 }
 
-/// Start a channel. It keeps `held` until it has ended.
-pub(crate) fn open(session: &Arc<Session>, number: u16, held: (Counted, mpsc::Sender<Infallible>)) -> Inbox {
+/// Start a channel. It is `counted` until it has ended, and keeps the `task` until its consumers have too.
+pub(crate) fn open(
+    session: &Arc<Session>,
+    number: u16,
+    counted: Counted,
+    task: mpsc::Sender<Infallible>,
+) -> Inbox {
     let (commands, received) = mpsc::unbounded_channel();
     let channel = Channel {
         session: Arc::clone(session),
@@ -104,14 +133,14 @@ pub(crate) fn open(session: &Arc<Session>, number: u16, held: (Counted, mpsc::Se
         commands: received,
         next: None,
         publisher: Publisher::new(),
-        deliveries: Arc::new(Deliveries::new(session, number)),
+        deliveries: Arc::new(Deliveries::new(session, number, task)),
         consuming: Consuming::default(),
         last_declared: None,
     };
     channel.send(AMQPClass::Channel(channel::AMQPMethod::OpenOk(channel::OpenOk {})));
     session.server.node().env.spawn.spawn(Box::pin(async move {
         channel.run().await;
-        drop(held);
+        drop(counted);
     }));
     Inbox { session: Arc::clone(session), commands }
 }
@@ -130,6 +159,8 @@ impl Channel {
 
     async fn run(mut self) {
         let ending = self.serve().await;
+        self.deliveries.stop();
+        self.deliveries.requeue_all();
         // A channel that has failed still confirms what came before.
         let settled = self.settle_publishes().await;
         Box::pin(self.release()).await;

@@ -297,7 +297,7 @@ impl Connection<'_> {
                 let counted =
                     self.session.server.channels.take().map_err(|it| Code::NotAllowed.because(it.why))?;
                 self.channels
-                    .insert(number, channel::open(&self.session, number, (counted, self.tasks.clone())));
+                    .insert(number, channel::open(&self.session, number, counted, self.tasks.clone()));
             }
             // Both sides have closed it at the same time.
             (None, Some(CloseOk(_))) => {}

@@ -2,7 +2,7 @@
 //!
 //! A letter that no queue takes stays a dead letter, where `bruit doctor` reports it, and is tried again ever more rarely.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::Charge;
 use bruit_delivery::{dead_letters::Cause, queue::leases::Outcome};
@@ -66,7 +66,8 @@ impl Destination for Mover {
             let causes = server.queues.causes(dead, letters).await;
 
             // All begin before the first is awaited, so that they share their commits.
-            let mut begun = Vec::new();
+            let (mut begun, mut failure) = (Vec::new(), None);
+            let mut unknown = BTreeSet::new();
             for (leased, cause) in letters.iter().zip(causes) {
                 let message = MessageView::parse_frame(&leased.frame).ok_or("a message cannot be read")?;
                 let death = Death {
@@ -81,7 +82,18 @@ impl Destination for Mover {
                 letter.headers.add_unchecked(DEAD_ID, leased.receipt.owners_id().to_string().as_bytes());
 
                 let mut publishes = Vec::new();
-                for topic in server.targets_of(&exchange, &letter, message.body).await? {
+                let targets = match unknown.contains(&letter.routing_key) {
+                    true => Vec::new(),
+                    // Finding that out takes long, and must not repeat the letters that have begun.
+                    false => {
+                        server.targets_of(&exchange, &letter, message.body).await.unwrap_or_else(|why| {
+                            unknown.insert(letter.routing_key.clone());
+                            failure = Some(why);
+                            Vec::new()
+                        })
+                    }
+                };
+                for topic in targets {
                     let content = Content { headers: letter.headers.headers(), body: message.body };
                     let publisher = server.queues.publisher(&topic).await.charged(Charge::Move);
                     publishes.push(publisher.publish(
@@ -93,13 +105,13 @@ impl Destination for Mover {
                 begun.push((leased, publishes));
             }
 
-            let (mut moved, mut failure) = (Vec::new(), None);
+            let mut moved = Vec::new();
             for (leased, publishes) in begun {
                 let (mut is_taken, mut has_failed) = (false, false);
                 for publish in publishes {
                     match publish.await {
                         Ok(accepted) => is_taken |= accepted.unrouted.is_empty(),
-                        Err(why) => (has_failed, failure) = (true, Some(why)),
+                        Err(why) => (has_failed, failure) = (true, Some(why.to_string())),
                     }
                 }
                 if is_taken && !has_failed {

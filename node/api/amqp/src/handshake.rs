@@ -142,7 +142,9 @@ impl Handshake<'_> {
             Code::AccessRefused.because("log in by PLAIN or AMQPLAIN, with the token as the password")
         })?;
         let (ip, properties) = (self.ends.peer.ip(), &introduced.client_properties);
-        let agent = format!("{}/{}", shown(properties, "product"), shown(properties, "version"));
+        // py-amqp has a name of its own for it.
+        let version = shown(properties, "version") + &shown(properties, "product_version");
+        let agent = format!("{}/{version}", shown(properties, "product"));
         let common_name = self.tls.and_then(Layered::session).map(|it| it.common_name).unwrap_or_default();
         let asker = Asker { ip, tls: self.tls.is_some(), common_name };
         let login = Login { address: client_of(self.ends), asker, user, agent: agent.clone() };

@@ -12,6 +12,8 @@ use bruit_wire::{
 use crate::codec::{Code, Exception, Result, message::DIRECT_REPLY};
 
 const GENERATED: &str = "amq.gen-";
+/// How many of a generated name's 32 random digits are never shown.
+const SECRET_DIGITS: usize = 24;
 /// Most characters of a name in an error, which has 255 bytes in all.
 const SHOWN_MAX: usize = 80;
 
@@ -45,6 +47,11 @@ pub(crate) fn generated(node: Option<NodeId>, random: u128) -> String {
 /// The same for the queue behind a channel's direct replies.
 pub(crate) fn for_replies(node: NodeId, random: u128) -> String {
     format!("{DIRECT_REPLY}.{:016x}-{random:032x}", node.bits())
+}
+
+/// A client's text, as far as it is shown.
+pub(crate) fn printable(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(SHOWN_MAX).collect()
 }
 
 impl Name {
@@ -83,6 +90,12 @@ impl Name {
         u64::from_str_radix(node, 16).ok().map(NodeId::new)
     }
 
+    /// The name as operators see it. Whoever knows all of an exclusive queue's generated one may publish to it.
+    pub(crate) fn without_secret(&self) -> String {
+        let shown = self.node().and_then(|_| self.text.get(..self.text.len().checked_sub(SECRET_DIGITS)?));
+        shown.map_or_else(|| self.text.clone(), |start| format!("{start}..."))
+    }
+
     /// Fail if no client may make this name.
     pub(crate) fn check_new(&self) -> Result {
         match self.text.starts_with("amq.") {
@@ -104,9 +117,12 @@ impl Name {
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = |text: &str| String::from_iter(text.chars().filter(|c| !c.is_control()).take(SHOWN_MAX));
-        write!(f, "{} '{}'", if self.is_exchange { "exchange" } else { "queue" }, shown(&self.text))?;
-        if &*self.vhost == DEFAULT_VHOST { Ok(()) } else { write!(f, " in vhost '{}'", shown(&self.vhost)) }
+        write!(f, "{} '{}'", if self.is_exchange { "exchange" } else { "queue" }, printable(&self.text))?;
+        if &*self.vhost == DEFAULT_VHOST {
+            Ok(())
+        } else {
+            write!(f, " in vhost '{}'", printable(&self.vhost))
+        }
     }
 }
 

@@ -34,12 +34,17 @@ use bruit_gossip::Member;
 use bruit_journal::admission::Refused;
 use bruit_layers::TlsAcceptor;
 use bruit_parts::NodeParts;
+use bruit_policy::Policy;
 use bruit_queues::{Author, Error, Queues, Source};
 use bruit_wire::{Capability, TopicName, human::grouped};
 use tokio::sync::{Mutex, MutexGuard};
 
 use self::{
-    census::Consumers, claims::Claims, exclusive::ExclusiveQueues, interests::Interests, lookup::Lookups,
+    census::{Closing, Consumers},
+    claims::Claims,
+    exclusive::ExclusiveQueues,
+    interests::Interests,
+    lookup::Lookups,
     peers::Starts,
 };
 use crate::{
@@ -62,8 +67,10 @@ pub(crate) struct Server {
     pub(crate) channels: Budget,
     pub(crate) subscriptions: Budget,
     pub(crate) links: Budget,
+    exclusive_queues: Budget,
 
     pub(crate) consumers: Consumers,
+    closing: Closing,
     pub(crate) exclusive: ExclusiveQueues,
     pub(crate) claims: Claims,
     pub(crate) interests: Interests,
@@ -71,6 +78,7 @@ pub(crate) struct Server {
     pub(crate) starts: Starts,
 
     pub(crate) failures: LogThrottle,
+    unheard: LogThrottle,
     numbers: AtomicU64,
     turns: [Mutex<()>; TURNS],
 }
@@ -117,7 +125,10 @@ impl Drop for Counted {
 impl Server {
     pub(crate) fn new(queues: Arc<Queues>, acceptor: Option<Arc<TlsAcceptor>>) -> Self {
         let (stop, stopping) = exit::channel();
+        // Any token may make them, and must not use up the node's topics.
+        let exclusive_max = queues.node().config.limits.max_topics.div_ceil(2);
         Self {
+            exclusive_queues: Budget::new("exclusive queues", exclusive_max),
             queues,
             acceptor,
             stop,
@@ -128,12 +139,14 @@ impl Server {
             subscriptions: Budget::new("AMQP consumers", EACH_MAX),
             links: Budget::new("bindings of exclusive queues", EACH_MAX),
             consumers: Consumers::default(),
+            closing: Closing::default(),
             exclusive: ExclusiveQueues::default(),
             claims: Claims::default(),
             interests: Interests::default(),
             lookups: Lookups::default(),
             starts: Starts::default(),
             failures: LogThrottle::default(),
+            unheard: LogThrottle::default(),
             numbers: AtomicU64::new(1),
             turns: std::array::from_fn(|_| Mutex::default()),
         }
@@ -182,6 +195,13 @@ impl Server {
             ))),
             None => Ok(()),
         }
+    }
+
+    /// Have a name that a client declares again, and its policies, outlive a deletion that this node has not heard of.
+    pub(crate) async fn renew(&self, name: &bruit_gossip::Name, policies: &[Policy]) {
+        self.queues.confirm(name).await;
+        let names = Vec::from_iter(policies.iter().map(|it| (it.pattern.as_str(), it.key.as_str())));
+        self.node().mesh.policies().renew_policies(&names).await;
     }
 
     /// Set and unset policies of a queue or exchange, and wait until the live nodes follow. The audit log says what the client `did`.

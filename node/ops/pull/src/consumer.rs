@@ -54,7 +54,7 @@ pub(crate) struct PullConsumer {
     turn: tokio::sync::Mutex<()>,
     /// Tells the first request to look again.
     changed: Notify,
-    /// Told when the last request has gone.
+    /// Told when the last request or hold has gone.
     unwanted: Notify,
 }
 
@@ -63,6 +63,8 @@ struct State {
     wanted: u64,
     /// The same for requests that still wait for their acks.
     expected: u64,
+    /// How many [`Hold`]s there are.
+    holds: usize,
     last_used: Instant,
     /// Whether the consumer has left its channel, and must take nothing more.
     has_left: bool,
@@ -82,9 +84,18 @@ pub(crate) struct Room {
     messages: u64,
 }
 
+/// Keeps a channel in use for a client that stays subscribed, also while that has no room for a request.
+pub struct Hold(Arc<PullConsumer>);
+
 impl PullConsumer {
     pub(crate) fn new(issuer: Issuer, client: Arc<Client>, subscription: Subscription) -> Arc<Self> {
-        let state = Mutex::new(State { wanted: 0, expected: 0, last_used: Instant::now(), has_left: false });
+        let state = Mutex::new(State {
+            wanted: 0,
+            expected: 0,
+            holds: 0,
+            last_used: Instant::now(),
+            has_left: false,
+        });
         Arc::new(Self {
             issuer,
             client,
@@ -115,6 +126,13 @@ impl PullConsumer {
         let mut state = self.state.lock();
         state.last_used = Instant::now();
         (!state.has_left && !self.client.is_closing()).then(|| Arc::clone(self))
+    }
+
+    /// `None` if it has left or is about to.
+    pub(crate) fn hold(self: &Arc<Self>) -> Option<Hold> {
+        let mut state = Some(self.state.lock()).filter(|it| !it.has_left && !self.client.is_closing())?;
+        state.holds += 1;
+        Some(Hold(Arc::clone(self)))
     }
 
     /// Tells it from the consumers of other nodes and other starts.
@@ -165,7 +183,7 @@ impl PullConsumer {
 
     /// Wait until it may have become idle. Thousands of consumers may each have a request that waits for hours.
     async fn next_look(&self, idle_max: Duration) {
-        if self.state.lock().wanted > 0 {
+        if self.state.lock().is_wanted() {
             self.unwanted.notified().await;
         }
         sleep(idle_max / 4).await;
@@ -181,7 +199,7 @@ impl PullConsumer {
     }
 
     fn is_idle(&self, state: &State) -> bool {
-        state.wanted == 0 && self.in_flight() == 0
+        !state.is_wanted() && self.in_flight() == 0
     }
 
     /// Leave because the node stops. Workers keep their leases, and answer at another node or after the restart.
@@ -418,6 +436,29 @@ impl Request {
     }
 }
 
+impl State {
+    const fn is_wanted(&self) -> bool {
+        self.wanted > 0 || self.holds > 0
+    }
+}
+
+impl Hold {
+    /// Whether the channel has been deleted since, or the node stops.
+    pub fn has_ended(&self) -> bool {
+        self.0.state.lock().has_left
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        (state.holds, state.last_used) = (state.holds - 1, Instant::now());
+        if !state.is_wanted() {
+            self.0.unwanted.notify_one();
+        }
+    }
+}
+
 impl Room {
     /// Give it up, without taking the credit back yet.
     pub(crate) fn vacate(&mut self) {
@@ -439,7 +480,7 @@ impl Drop for Request {
         }
         let mut state = self.consumer.state.lock();
         state.wanted -= self.pull.messages;
-        if state.wanted == 0 {
+        if !state.is_wanted() {
             self.consumer.unwanted.notify_one();
         }
         state.last_used = Instant::now();

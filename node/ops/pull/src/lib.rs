@@ -38,6 +38,7 @@ use self::consumer::PullConsumer;
 
 pub use self::{
     answer::{Answer, Answered, Fate, PATIENCE, Settled, Unreached},
+    consumer::Hold,
     error_text::headline,
     errors::{ErrorLog, Failure},
     overlap::HeadStart,
@@ -236,11 +237,11 @@ impl Pulls {
     ///
     /// # Errors
     /// This node cannot consume the channel now.
-    pub fn subscribe_existing(self: &Arc<Self>, queue: &Queue, via: Via) -> Result<(), PullError> {
+    pub fn subscribe_existing(self: &Arc<Self>, queue: &Queue, via: Via) -> Result<Hold, PullError> {
         if self.barrier.get().is_some_and(|barrier| barrier(queue).is_some()) {
             return Err(PullError::Deleted);
         }
-        self.with_consumer((queue.clone(), via), None, PullConsumer::renewed).map(drop)
+        self.with_consumer((queue.clone(), via), None, PullConsumer::hold).map(|(hold, _)| hold)
     }
 
     /// Use a consumer, which may have to be made first. `enter` returns `None` for one that has left.

@@ -223,8 +223,15 @@ impl PublishRouter {
         let all = Vec::from_iter(0..messages.len());
         let mut pending = Pending { needs_taker: kind != PublishKind::Returnable, ..Pending::default() };
         pending.published.unrouted.clone_from(&all);
-        let parts = [(node, vec![(queue.clone(), all)])].into();
-        self.hand_over(parts, messages, pipeline.as_deref().map(|it| &it.signal), &mut pending);
+        if self.has_room_for(node) {
+            let parts = [(node, vec![(queue.clone(), all)])].into();
+            self.hand_over(
+                parts,
+                (messages, Duration::ZERO),
+                pipeline.as_deref().map(|it| &it.signal),
+                &mut pending,
+            );
+        }
         pending
     }
 
@@ -256,9 +263,10 @@ impl PublishRouter {
         let mut plan = self.plan(own, kind, charge, messages)?;
         let mut pending = Pending::default();
         pending.published.targets = plan.targets;
+        pending.has_one_target = plan.targets == Some(plan.for_nodes.len() + 1);
         pending.published.unrouted = std::mem::take(&mut plan.unrouted);
         let signal = pipeline.as_deref().map(|it| &it.signal);
-        self.hand_over(std::mem::take(&mut plan.for_nodes), messages, signal, &mut pending);
+        self.hand_over(std::mem::take(&mut plan.for_nodes), (messages, Duration::ZERO), signal, &mut pending);
 
         if plan.parts.iter().any(Part::has_home) || pipeline.as_deref().is_some_and(Pipeline::is_busy) {
             pending.forwarded = Some(self.spawn_steps(plan, messages, timestamp, pipeline));

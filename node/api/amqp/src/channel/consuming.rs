@@ -124,15 +124,19 @@ impl Channel {
         };
 
         let source = Source::new(server, name, place, timeout);
-        let listing = Listing::new(&session, &source, consume.exclusive)?;
+        let listing = Listing::new(&session, &source, tag.as_str(), consume.exclusive)?;
         if let Place::Shared(topic) = &source.place {
             server.admit_consumer(topic, &source.name, consume.exclusive, &session.author).await?;
         }
-        match server.node().pulls.subscribe_existing(&source.queue, Via::Amqp) {
-            // The consumer finds out what becomes of the deletion.
-            Ok(()) | Err(PullError::Deleted) => {}
-            Err(why) => return Err(failure(why)),
+        if !source.exists(server, &server.node().mesh.view()) {
+            return Err(source.name.not_found());
         }
+        let hold = match server.node().pulls.subscribe_existing(&source.queue, Via::Amqp) {
+            Ok(hold) => Some(hold),
+            // The consumer finds out what becomes of the deletion.
+            Err(PullError::Deleted) => None,
+            Err(why) => return Err(failure(why)),
+        };
 
         let consumer =
             Consumer::new(tag.clone(), listing, self.consuming.prefetch, (consume.no_ack, takes_replies));
@@ -141,7 +145,7 @@ impl Channel {
             consume.nowait,
             AMQPClass::Basic(AMQPMethod::ConsumeOk(basic::ConsumeOk { consumer_tag: tag })),
         );
-        server.node().env.spawn.spawn(Box::pin(consumer.run(Arc::clone(&self.deliveries))));
+        server.node().env.spawn.spawn(Box::pin(consumer.run(Arc::clone(&self.deliveries), hold)));
         Ok(())
     }
 
@@ -153,6 +157,7 @@ impl Channel {
         if self.deliveries.reply_address().is_some() {
             return Err(Code::PreconditionFailed.because("reply consumer already set: a channel has one"));
         }
+        self.session.access.require(Right::Replies)?;
         let server = &self.session.server;
         let name = self.session.queue_name(&name::for_replies(server.node().mesh.node_id(), server.random()));
         let queue = self.session.declare_exclusive(name.clone(), Settings::of_reply_queue()).await?;
@@ -176,10 +181,8 @@ impl Channel {
         }
     }
 
-    /// The channel ends: stop its consumers, and requeue what it holds.
+    /// The channel has ended, and has requeued what it held: remove its consumers.
     pub(super) async fn release(&self) {
-        self.deliveries.stop();
-        self.deliveries.requeue_all();
         self.deliveries.flush().await;
         for consumer in self.deliveries.consumers() {
             self.deliveries.remove(consumer.tag.as_str());

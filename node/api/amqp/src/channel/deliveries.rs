@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    convert::Infallible,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -16,8 +17,9 @@ use bruit_pull::{Answer, Leased, Queue, Receipt, Via};
 use bruit_wire::nsq::MessageView;
 use parking_lot::Mutex;
 use tokio::{
-    sync::RwLock,
-    time::{Instant, timeout},
+    select,
+    sync::{RwLock, mpsc},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
@@ -33,6 +35,8 @@ use crate::{
     session::Session,
 };
 
+/// How long a connection that ends has to write the messages that need no ack.
+const LAST_WRITE: Duration = Duration::from_secs(1);
 /// How long a method waits for answers that have to look for the node with their message.
 const FLUSH_WAIT: Duration = Duration::from_secs(2);
 /// How often such an answer is sent. Each time, it waits for a replica to take over.
@@ -44,6 +48,8 @@ pub(super) struct Deliveries {
     state: Mutex<State>,
     /// Each answer that is on its way in a task holds this for reading.
     searching: Arc<RwLock<()>>,
+    /// The connection lasts until its consumers have given back what they hold.
+    _task: mpsc::Sender<Infallible>,
 }
 
 #[derive(Default)]
@@ -86,8 +92,14 @@ pub(super) struct Outgoing {
 }
 
 impl Deliveries {
-    pub(super) fn new(session: &Arc<Session>, channel: u16) -> Self {
-        Self { session: Arc::clone(session), channel, state: Mutex::default(), searching: Arc::default() }
+    pub(super) fn new(session: &Arc<Session>, channel: u16, task: mpsc::Sender<Infallible>) -> Self {
+        Self {
+            session: Arc::clone(session),
+            channel,
+            state: Mutex::default(),
+            searching: Arc::default(),
+            _task: task,
+        }
     }
 
     pub(super) fn is_in_use(&self) -> bool {
@@ -213,11 +225,24 @@ impl Deliveries {
 
         let verdict = match end {
             None => Verdict::Unseen,
-            Some(end) if self.session.outbox.has_written(end).await => Verdict::Ack,
+            Some(end) if self.is_written(end).await => Verdict::Ack,
             Some(_) => Verdict::Requeue,
         };
         self.act(source, &receipts, verdict);
         consumer.filter(|_| end.is_some()).inspect(|it| it.note_answered(receipts.len(), verdict));
+    }
+
+    /// Whether the socket takes all bytes up to an `end`. A client that does not read must not outlast its connection.
+    async fn is_written(&self, end: u64) -> bool {
+        let given_up = async {
+            self.session.ending.told().await;
+            sleep(LAST_WRITE).await;
+        };
+        select! {
+            biased;
+            is_written = self.session.outbox.has_written(end) => is_written,
+            () = given_up => false,
+        }
     }
 
     fn put(

@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | has stored it as `OK` promises, or knows no queue that wants it | `ack`, after a `return` if it is mandatory | |
 //! | has a full disk or quota | holds it, and says `connection.blocked` | the same |
-//! | is refused by a full queue that was its only target | `nack` | drops it, as RabbitMQ does |
+//! | is refused by a full queue, which has kept it from no other | `nack` | drops it, as RabbitMQ does |
 //! | fails otherwise | `nack` | closes the connection |
 
 use std::{
@@ -28,7 +28,10 @@ use bruit_wire::{
     amqp::{PROPERTIES, USER_ID},
     refusal,
 };
-use tokio::{select, time::sleep};
+use tokio::{
+    select,
+    time::{sleep, timeout},
+};
 
 use super::{Channel, Command};
 use crate::{
@@ -55,6 +58,8 @@ const BATCH_BYTES_MAX: usize = 256 * 1024;
 const RETRY: Duration = Duration::from_millis(250);
 /// How long a channel whose connection has ended waits for a node that cannot store its publishes.
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
+/// The same while the node stops. The channel still has to give back its deliveries.
+const STOP_WAIT: Duration = Duration::from_secs(2);
 const NO_ROUTE: u16 = 312;
 
 pub(super) struct Publisher {
@@ -78,7 +83,7 @@ struct Batch {
     state: State,
     /// Each of its publishes that is mandatory, with its place.
     returnable: Vec<(usize, Publish)>,
-    /// Whether it can reach only one queue.
+    /// Whether it can reach only one queue, exclusive ones aside.
     has_one_target: bool,
 }
 
@@ -186,7 +191,9 @@ impl Publisher {
         if let Some(count) = (!is_expected).then(|| session.server.failures.due()).flatten() {
             tracing::warn!(count, "publishes over AMQP are refused: {why}");
         }
-        if !self.confirms && !(is_queue_full(&why) && batch.has_one_target) {
+        let others_have_it =
+            batch.has_one_target || matches!(&batch.state, State::Storing(it) if it.is_stored());
+        if !self.confirms && !(is_queue_full(&why) && others_have_it) {
             let lost = || Code::ResourceError.because(format!("a publish is not stored: {why}"));
             return Err(if why.refusal().code == refusal::Code::Leaving { failure(why) } else { lost() });
         }
@@ -202,6 +209,13 @@ impl Publisher {
         self.held = (self.held.0 + count, self.held.1 + bytes);
         self.unsettled.push_back(Batch { count, bytes, state, returnable, has_one_target });
     }
+}
+
+/// Wait until a connection that has ended has waited long enough for its publishes.
+async fn abandoned(session: &Session) {
+    session.ending.told().await;
+    let _ = timeout(ABANDONED_AFTER, session.server.stopping.told()).await;
+    sleep(STOP_WAIT).await;
 }
 
 /// Return those of some mandatory publishes that no queue has taken.
@@ -237,14 +251,10 @@ impl Channel {
             }
             Poll::Ready(Ok(()))
         });
-        let abandoned = async {
-            session.ending.told().await;
-            sleep(ABANDONED_AFTER).await;
-        };
         select! {
             biased;
             outcome = confirming => return outcome,
-            () = abandoned => {}
+            () = abandoned(session) => {}
         }
         (publisher.unsettled, publisher.held) = Default::default();
         Err(Code::ResourceError
@@ -262,8 +272,9 @@ impl Channel {
             _ if publishes.is_empty() => {}
             Destination::Topic { topic, may_be_full, has_one_target } => {
                 let state = self.store(&topic, &publishes).await?;
+                self.session.server.node().watch.callers.note_publish(&self.session.caller, publishes.len());
                 let has_one_target =
-                    has_one_target || matches!(&state, State::Storing(it) if it.targets() == Some(1));
+                    has_one_target || matches!(&state, State::Storing(it) if it.has_one_target());
                 self.publisher.push(publishes, state, has_one_target);
                 if may_be_full {
                     // Its refusal would fail the batches behind it, for another reason.
@@ -332,6 +343,7 @@ impl Channel {
         let (server, name) = (&self.session.server, self.session.queue_name(&publish.routing_key));
         // Whoever knows a generated name was told it for this purpose.
         if let Some(node) = name.node() {
+            self.session.access.require(Right::Replies)?;
             return Ok(Destination::Topic {
                 topic: name.topic_at(node),
                 may_be_full: false,
@@ -424,14 +436,10 @@ impl Channel {
                 || commits.throttle_publisher(&publisher.signal);
             if is_held { Poll::Pending } else { Poll::Ready(Ok(())) }
         });
-        let abandoned = async {
-            session.ending.told().await;
-            sleep(ABANDONED_AFTER).await;
-        };
         select! {
             biased;
             outcome = admitted => outcome,
-            () = abandoned => Err(Code::ResourceError.because("this node takes no publishes now: see bruit doctor")),
+            () = abandoned(session) => Err(Code::ResourceError.because("this node takes no publishes now: see bruit doctor")),
         }
     }
 }

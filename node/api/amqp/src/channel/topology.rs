@@ -4,16 +4,17 @@ use amq_protocol::{
     protocol::{AMQPClass, exchange, queue},
     types::FieldTable,
 };
+use bruit_queues::{bypassed_quota, refusing_behind, topics_behind};
 use bruit_wire::{TopicName, amqp::CHANNEL};
 
 use super::{Channel, not_from_client, source::Place};
 use crate::{
     access::Right,
     arguments::Settings,
-    codec::{Code, Result, frames::short, message::DIRECT_REPLY},
+    codec::{Code, Exception, Result, frames::short, message::DIRECT_REPLY},
     name::{self, Name, queue_in},
     server::{
-        bindings::Wanted,
+        bindings::{Wanted, route_in},
         census::{Among, Census},
         lookup::{Found, Purpose},
     },
@@ -26,7 +27,7 @@ fn clamped(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-fn of_default_exchange() -> crate::codec::Exception {
+fn of_default_exchange() -> Exception {
     Code::AccessRefused.because("operation not permitted on the default exchange")
 }
 
@@ -41,13 +42,49 @@ impl Channel {
         Ok(self.session.queue_name(if text.is_empty() { last()? } else { text }))
     }
 
-    /// Fail unless the client has a right on a queue. An exclusive one with a generated name needs none.
+    /// Fail unless the client has a right on a queue. An exclusive one with a generated name needs the least.
     fn require(&self, name: &Name, right: fn(TopicName) -> Right) -> Result {
-        if name.node().is_some() { Ok(()) } else { self.session.access.require(right(name.topic.clone())) }
+        self.session.access.require(if name.node().is_some() {
+            Right::Replies
+        } else {
+            right(name.topic.clone())
+        })
+    }
+
+    /// A full queue that refuses stops the publishers of all topics that lead to it. So a team has to be one of them.
+    fn require_publish_upstream(&self, topic: &TopicName) -> Result {
+        let (node, access) = (self.session.server.node(), &self.session.access);
+        let (view, policies) = (node.mesh.view(), node.broker.policies());
+        let routes = view.policies().filter_map(route_in);
+        routes.filter(|route| topics_behind(&policies, route).any(|it| it == topic)).try_for_each(|route| {
+            access.require(TopicName::new(&route.source).map_or(Right::Admin, Right::Publish))
+        })
+    }
+
+    /// Bind a name that the whole mesh has. As over HTTP, a team may neither get around a quota by that, nor stop other teams.
+    async fn bind(&self, wanted: &Wanted, (target, name): (&TopicName, &Name)) -> Result {
+        let (session, node, route) = (&self.session, self.session.server.node(), wanted.route(target)?);
+        // Programs declare the same at each start.
+        if session.access.is_team() && node.mesh.view().policy(&route.pattern, &route.key).is_none() {
+            let policies = node.broker.policies();
+            if let Some(quota) = bypassed_quota(&policies, &route) {
+                let why = |it: Exception| {
+                    Code::AccessRefused
+                        .because(format!("this binding would lead around the quota {quota}, and {}", it.why))
+                };
+                session.access.require(Right::Admin).map_err(why)?;
+            }
+            if refusing_behind(&policies, &route).is_some() {
+                session.access.require(Right::Publish(wanted.source.topic.clone()))?;
+                self.require_publish_upstream(&wanted.source.topic)?;
+            }
+        }
+        session.server.bind(wanted, (target, name), &session.author).await
     }
 
     /// `None` if there is no such queue.
     async fn look_up(&self, name: &Name, purpose: Purpose) -> Result<Option<Place>> {
+        self.session.server.outlast_closing(&name.auto_delete_topic()).await;
         match self.session.server.find(name, purpose).await? {
             Found::Shared(topic) => Ok(Some(Place::Shared(topic))),
             Found::Exclusive(_) => self.session.own_queue(name).map(|queue| Some(Place::Own(queue))),
@@ -135,6 +172,7 @@ impl Channel {
         }
         if declare.passive {
             let (name, place) = self.find_queue(text, Right::Use).await?;
+            self.note_use(&place);
             return Ok((name.text, server.census(place.topic(), Among::All).await));
         }
 
@@ -160,6 +198,10 @@ impl Channel {
                 Some(Place::Shared(topic)) if !declare.exclusive => {
                     if !server.compare(topic, &name, &settings).await? {
                         continue;
+                    }
+                    // This client could make it again in any case.
+                    if !is_new {
+                        server.renew_queue(topic, &name).await;
                     }
                 }
                 Some(_) => return Err(name.locked()),
@@ -197,6 +239,9 @@ impl Channel {
             return session.declare_exclusive(name.clone(), settings.clone()).await.map(drop);
         }
 
+        if settings.needs_home() && session.access.is_team() && !settings.is_auto_delete() {
+            self.require_publish_upstream(&name.topic)?;
+        }
         let view = server.node().mesh.view();
         if !settings.is_auto_delete() && view.knows(name.topic.as_str()) {
             // The queue gets the messages that wait there for a first channel, and its arguments may drop them.
@@ -230,7 +275,7 @@ impl Channel {
             }
             (Some(Place::Own(queue)), Some(wanted)) => server.unbind_exclusive(&queue, &wanted, author).await,
             (Some(Place::Shared(topic)), Some(wanted)) if binds => {
-                server.bind(&wanted, (&topic, &name), author).await?
+                self.bind(&wanted, (&topic, &name)).await?
             }
             (Some(Place::Shared(topic)), Some(wanted)) => {
                 server.unbind(&wanted, (&topic, &name), author).await?
@@ -335,7 +380,9 @@ impl Channel {
         }
         let settings = Settings::of_exchange(declare)?;
         if let Some(current) = self.find_exchange(&name, Purpose::Declare).await? {
-            return current.check_same(&settings, &name);
+            current.check_same(&settings, &name)?;
+            session.server.renew_exchange(&name, &settings).await;
+            return Ok(());
         }
 
         name.check_new()?;
@@ -373,9 +420,7 @@ impl Channel {
         let wanted = self.wanted(source, key, arguments).await?;
         session.access.require(Right::Publish(name.topic.clone()))?;
         match (self.find_exchange(&name, Purpose::Use).await?, wanted) {
-            (Some(_), Some(wanted)) if binds => {
-                session.server.bind(&wanted, (&name.topic, &name), &session.author).await
-            }
+            (Some(_), Some(wanted)) if binds => self.bind(&wanted, (&name.topic, &name)).await,
             (_, Some(wanted)) if !binds => {
                 session.server.unbind(&wanted, (&name.topic, &name), &session.author).await
             }

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use amq_protocol::types::FieldTable;
 use bruit_broker::millis;
-use bruit_cluster::policies::Setting;
-use bruit_gossip::{Member, View};
+use bruit_cluster::{ask::NodeName, policies::Setting};
+use bruit_gossip::{Member, MemberState, View};
 use bruit_policy::{Policy, Route, When, amqp::Binding, is_route};
 use bruit_queues::Author;
-use bruit_wire::TopicName;
+use bruit_watch::events::event::{Event, Level};
+use bruit_wire::{TopicName, WallMs};
 
 use super::Server;
 use crate::{
@@ -19,6 +20,10 @@ use crate::{
 
 /// After this long, the barrier of a route is over.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
+/// How long a node may be cut off before it counts as down.
+const NOTICED_WITHIN: Duration = Duration::from_secs(30);
+/// How long a binding waits for an auto-delete exchange that was about to go.
+const RESTORED_WITHIN: Duration = Duration::from_secs(2);
 
 /// A binding as a client has described it, without its target.
 pub(crate) struct Wanted {
@@ -27,12 +32,19 @@ pub(crate) struct Wanted {
     /// Tells it from all others between the same two names.
     pub(crate) identity: String,
     pub(crate) has_alternate: bool,
+    is_auto_delete: bool,
 }
 
 impl Wanted {
     pub(crate) fn new(source: Name, settings: &Settings, key: &str, arguments: &FieldTable) -> Result<Self> {
         let (binding, identity) = settings.binding(key, arguments)?;
-        Ok(Self { source, binding, identity, has_alternate: settings.alternate().is_some() })
+        Ok(Self {
+            source,
+            binding,
+            identity,
+            has_alternate: settings.alternate().is_some(),
+            is_auto_delete: settings.is_auto_delete(),
+        })
     }
 
     pub(crate) fn route(&self, target: &TopicName) -> Result<Policy> {
@@ -41,11 +53,16 @@ impl Wanted {
     }
 }
 
-/// The route of a policy, if that is a binding.
-pub(crate) fn binding_in(policy: &bruit_gossip::Policy) -> Option<Route> {
+/// The route that a policy is.
+pub(crate) fn route_in(policy: &bruit_gossip::Policy) -> Option<Route> {
     let bruit_gossip::Policy { pattern, key, value, .. } =
         Some(policy).filter(|it| is_route(&it.key))?.clone();
-    Route::of(&Policy { pattern, key, value }).ok().filter(|route| matches!(route.when, When::Bound(_)))
+    Route::of(&Policy { pattern, key, value }).ok()
+}
+
+/// The same if that is a binding.
+pub(crate) fn binding_in(policy: &bruit_gossip::Policy) -> Option<Route> {
+    route_in(policy).filter(|route| matches!(route.when, When::Bound(_)))
 }
 
 /// The bindings that lead to a topic. This looks at every policy.
@@ -93,7 +110,7 @@ impl Server {
             binding_in(known).is_some_and(|it| bruit_wire::amqp::node_of(it.target.as_str()).is_some());
         if is_for_node {
             // Only this node sets it, under its turn.
-        } else if !node.mesh.members().has_settled() || !view.members().iter().all(Member::is_live) {
+        } else if self.may_be_behind() {
             // It may have been unbound beyond a partition.
             node.mesh.policies().renew_policies(&names).await;
         } else if node.broker.clock().mesh_ms().since(known.set_ms) < millis(SETTLED_AFTER) {
@@ -110,7 +127,22 @@ impl Server {
         author: &Author,
     ) -> Result {
         let did = format!("bound the {name} to the {}", wanted.source);
-        self.set_route(&wanted.source.topic, &wanted.route(target)?, &did, author).await
+        self.set_route(&wanted.source.topic, &wanted.route(target)?, &did, author).await?;
+        if self.keeps_source(wanted).await {
+            return Ok(());
+        }
+        self.unbind(wanted, (target, name), author).await?;
+        Err(wanted.source.not_found())
+    }
+
+    /// After a binding was made: whether its exchange stays. A node that is [deleting](Self::delete_unbound) that for its lack of
+    /// bindings either finds this one and declares the exchange again, or has taken the declaration away by now.
+    pub(crate) async fn keeps_source(&self, wanted: &Wanted) -> bool {
+        let exists = || self.exchange_settings(&wanted.source).is_some();
+        if wanted.is_auto_delete && !exists() {
+            self.queues.until(RESTORED_WITHIN, exists).await;
+        }
+        !wanted.is_auto_delete || exists()
     }
 
     pub(crate) async fn unbind(
@@ -121,12 +153,34 @@ impl Server {
     ) -> Result {
         // One that could not be made is not there.
         let Ok(route) = wanted.route(target) else { return Ok(()) };
-        let Some(setting) = self.node().mesh.view().policy(&route.pattern, &route.key).map(unset) else {
-            return Ok(());
-        };
+        let view = self.node().mesh.view();
+        let Some(known) = view.policy(&route.pattern, &route.key) else { return Ok(()) };
         let did = format!("unbound the {name} from the {}", wanted.source);
-        self.change_policies(&wanted.source.topic, &[setting], &did, author).await?;
+        self.change_policies(&wanted.source.topic, &[unset(known)], &did, author).await?;
+        self.report_unheard(known, &did);
         self.delete_unbound(vec![wanted.source.topic.clone()], author).await;
         Ok(())
+    }
+
+    /// A node that has been cut off since before a binding was made will hear only that it is gone, and route nothing for it.
+    fn report_unheard(&self, binding: &bruit_gossip::Policy, did: &str) {
+        let node = self.node();
+        let (view, now) = (node.mesh.view(), WallMs(node.env.wall_ms()));
+        let age = node.broker.clock().mesh_ms().since(binding.set_ms);
+        let absence = |it: &Member| match it.state {
+            MemberState::Down => Some(now.since(it.since_ms)),
+            _ => (it.is_live() && node.mesh.questions().is_silent(it.peer.id)).then_some(0),
+        };
+        let has_missed = |it: &&Member| absence(it).is_some_and(|ms| age <= ms + millis(NOTICED_WITHIN));
+        let Some(member) = view.members().iter().find(has_missed) else { return };
+        let Some(count) = self.unheard.due() else { return };
+
+        let text = format!(
+            "a client has {did}, and {} may never have heard of that binding. What it has accepted meanwhile may be missing there",
+            NodeName::of(member)
+        );
+        tracing::warn!(count, "{text}");
+        let event = Event::new("routes_missed", Level::Warning, text);
+        node.watch.events.record(Event { subject: member.peer.id.to_string(), ..event });
     }
 }

@@ -1,9 +1,11 @@
 //! Counts and purges a queue at the nodes that have parts of it, and knows this node's consumers.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use bruit_cluster::ask::{Missing, NodeName, Who};
-use bruit_gossip::NodeId;
+use bruit_delivery::dead_letters::dead_letter_channel;
+use bruit_gossip::{Deletion, NodeId};
+use bruit_policy::AMQP_DEAD_LETTERS;
 use bruit_queues::Error;
 use bruit_queues::messages::{
     MessagesError, Reach,
@@ -14,15 +16,24 @@ use bruit_queues::messages::{
 use bruit_wire::{TopicName, amqp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use super::{
     Server,
     peers::{Doubtful, Question},
 };
-use crate::codec::{Code, Result};
+use crate::{
+    codec::{Code, Result},
+    name::channel_in,
+};
 
 /// Begins the user agent of the client that takes a queue's messages for all AMQP consumers of a node.
 const OWN_AGENT: &str = "bruit-amqp/";
+/// How long a deletion waits for dead letters that do not become fewer, and how often it counts them.
+const MOVE_WAIT: Duration = Duration::from_secs(5);
+const LOOK: Duration = Duration::from_millis(10);
+/// How long a node may take to delete an auto-delete queue after its last count.
+const CLOSED_WITHIN: Duration = Duration::from_secs(5);
 
 /// What one node has of a queue, or all together.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -31,6 +42,8 @@ pub(crate) struct Census {
     pub(crate) in_flight: u64,
     pub(crate) consumers: u64,
     pub(crate) exclusive_consumers: u64,
+    /// Dead letters that have yet to be moved, without those that no queue has taken.
+    pub(crate) dying: u64,
     /// A node whose part is not counted.
     #[serde(skip)]
     pub(crate) silent: Option<NodeName>,
@@ -73,15 +86,32 @@ impl Consumers {
     }
 }
 
+/// The auto-delete queues that a node is about to delete, each with its deletion before that, and the time by which it will have.
+#[derive(Default)]
+pub(crate) struct Closing(Mutex<BTreeMap<TopicName, (Deletion, Instant)>>);
+
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Count(TopicName);
+pub(crate) struct Count {
+    topic: TopicName,
+    /// Whether the asker deletes the queue if it finds no consumer.
+    closes: bool,
+}
 
 impl Question for Count {
     type Answer = Census;
     const PATH: &str = "/amqp/count";
 
     async fn answer(&self, server: &Server) -> Census {
-        let (Self(name), node) = (self, server.node());
+        let (name, node) = (&self.topic, server.node());
+        if self.closes {
+            // Before the count, so that a new consumer is counted or sees this.
+            let (mut closing, now) = (server.closing.0.lock(), Instant::now());
+            closing.retain(|_, (_, until)| *until > now);
+            closing.insert(
+                name.clone(),
+                (node.mesh.view().last_deletion(&channel_in(name)), now + CLOSED_WITHIN),
+            );
+        }
         let (consumers, exclusive_consumers) =
             server.consumers.0.lock().get(name).copied().unwrap_or_default();
         let mut census = Census { consumers, exclusive_consumers, ..Census::default() };
@@ -92,6 +122,10 @@ impl Question for Count {
             let stats = channel.stats();
             census.waiting += stats.depth + topic.stats().depth;
             census.in_flight += stats.in_flight_count;
+            // In the order in which a message passes them, so that it is in one of the two.
+            census.dying += u64::from(channel.is_failing());
+            let dead = dead_letter_channel(name, channel.name()).and_then(|it| topic.channel(it.as_str()));
+            census.dying += dead.map(|it| it.stats()).map_or(0, |it| it.depth + it.in_flight_count);
             let of_other_protocols = channel
                 .clients()
                 .into_iter()
@@ -117,11 +151,32 @@ impl Server {
     }
 
     pub(crate) async fn census(&self, topic: &TopicName, among: Among) -> Census {
-        let answers = self.ask(&self.nodes_with(topic, among), &Count(topic.clone()), Doubtful::Skip).await;
+        self.count(&Count { topic: topic.clone(), closes: false }, among).await
+    }
+
+    /// Count an auto-delete queue for the last time. Its new consumers [wait](Self::outlast_closing) from then on.
+    pub(crate) async fn close(&self, topic: &TopicName) -> Census {
+        self.count(&Count { topic: topic.clone(), closes: true }, Among::All).await
+    }
+
+    /// Wait while a node is about to delete the queue in a topic.
+    pub(crate) async fn outlast_closing(&self, topic: &TopicName) {
+        let Some((before, until)) = self.closing.0.lock().get(topic).copied() else { return };
+        let is_deleted = || self.node().mesh.view().last_deletion(&channel_in(topic)) > before;
+        if !is_deleted() {
+            self.queues.until(until.saturating_duration_since(Instant::now()), is_deleted).await;
+        }
+    }
+
+    async fn count(&self, question: &Count, among: Among) -> Census {
+        let answers = self.ask(&self.nodes_with(&question.topic, among), question, Doubtful::Skip).await;
         let mut sum = Census { silent: answers.silent, ..Census::default() };
-        for Census { waiting, in_flight, consumers, exclusive_consumers, .. } in answers.said.into_values() {
+        for Census { waiting, in_flight, consumers, exclusive_consumers, dying, .. } in
+            answers.said.into_values()
+        {
             sum.waiting = sum.waiting.saturating_add(waiting);
             sum.in_flight = sum.in_flight.saturating_add(in_flight);
+            sum.dying = sum.dying.saturating_add(dying);
             sum.consumers = sum.consumers.saturating_add(consumers);
             sum.exclusive_consumers = sum.exclusive_consumers.saturating_add(exclusive_consumers);
         }
@@ -136,6 +191,24 @@ impl Server {
             census.silent = self.node().mesh.questions().away(who).into_iter().next().map(|it| it.at);
         }
         census
+    }
+
+    /// Before a deletion: wait until what a queue's consumers have rejected has gone to its dead-letter exchange. Return false if
+    /// that is stuck.
+    pub(crate) async fn outlast_dead_letters(&self, topic: &TopicName) -> bool {
+        if self.node().broker.policies().text(topic.as_str(), amqp::CHANNEL, AMQP_DEAD_LETTERS).is_none() {
+            return true;
+        }
+        let (mut fewest, mut since) = (u64::MAX, Instant::now());
+        loop {
+            match self.census(topic, Among::All).await.dying {
+                0 => return true,
+                dying if dying < fewest => (fewest, since) = (dying, Instant::now()),
+                _ if since.elapsed() >= MOVE_WAIT => return false,
+                _ => {}
+            }
+            sleep(LOOK).await;
+        }
     }
 
     /// Return how many messages have gone.

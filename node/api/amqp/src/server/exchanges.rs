@@ -1,10 +1,13 @@
 //! Declares and deletes exchanges.
 
+use std::{sync::Arc, time::Duration};
+
 use bruit_cluster::policies::Setting;
 use bruit_gossip::NodeId;
-use bruit_policy::{Route, When, amqp::EXCHANGE};
-use bruit_queues::{Action, Asker, Author, Error};
+use bruit_policy::{Policy, Route, When};
+use bruit_queues::{Action, Asker, Author, Error, Queues};
 use bruit_wire::{TopicName, amqp};
+use tokio::time::sleep;
 
 use super::{
     Server,
@@ -17,11 +20,28 @@ use crate::{
     name::Name,
 };
 
-/// The route to an exchange's alternate.
-fn alternate_route(name: &Name, settings: &Settings) -> Option<bruit_policy::Policy> {
-    let alternate = Name::exchange(&name.vhost, settings.alternate()?);
+/// How long the topic of an auto-delete exchange outlasts it.
+const TOPIC_STAYS: Duration = Duration::from_secs(30);
+
+/// The policies that an exchange consists of, with the route to its alternate.
+fn declaration(name: &Name, settings: &Settings) -> Vec<Policy> {
+    let alternate = settings.alternate().map(|it| Name::exchange(&name.vhost, it));
     // An exchange that is its own alternate has none.
-    Some(Route::new(name.topic.as_str(), alternate.topic.as_str(), When::Otherwise).ok()?.to_policy())
+    let route =
+        alternate.and_then(|it| Route::new(name.topic.as_str(), it.topic.as_str(), When::Otherwise).ok());
+    settings.exchange_policies(name).into_iter().chain(route.map(|it| it.to_policy())).collect()
+}
+
+/// Delete an exchange's topic, unless another protocol consumes it.
+async fn delete_topic(queues: &Queues, topic: &TopicName, author: &Author) -> Result {
+    if !queues.node().mesh.current_view().await.channels(topic.as_str()).is_empty() {
+        return Ok(());
+    }
+    let whole = bruit_gossip::Name::topic(topic.clone());
+    match queues.change(&whole, Action::Delete, &Asker::client(author.clone())).await {
+        Ok(_) | Err(Error::NoTopic) => Ok(()),
+        Err(error) => Err(failure(error)),
+    }
 }
 
 impl Server {
@@ -32,13 +52,17 @@ impl Server {
         if self.exchange_settings(name).is_none() {
             // Its deletion is what tells other nodes that the bindings of their exclusive queues have ended.
             self.queues.confirm(&bruit_gossip::Name::topic(name.topic.clone())).await;
-            let policies =
-                settings.exchange_policies(name).into_iter().chain(alternate_route(name, settings));
-            let all = Vec::from_iter(policies.map(|it| Setting::of(&it)));
+            let all = Vec::from_iter(declaration(name, settings).iter().map(Setting::of));
             self.change_policies(&name.topic, &all, &format!("declared the {name}"), author).await?;
         }
         // Another node may have been quicker.
         self.exchange_settings(name).map_or(Ok(()), |current| current.check_same(settings, name))
+    }
+
+    pub(crate) async fn renew_exchange(&self, name: &Name, settings: &Settings) {
+        if self.may_be_behind() && Settings::of_built_in(&name.text).is_none() {
+            self.renew(&bruit_gossip::Name::topic(name.topic.clone()), &declaration(name, settings)).await;
+        }
     }
 
     /// Whether anything may be bound to an exchange.
@@ -58,35 +82,19 @@ impl Server {
         if if_unused && self.has_bindings(&name.topic).await {
             return Err(Code::PreconditionFailed.because(format!("{name} in use: it has bindings")));
         }
-        let sources = self.remove_exchange(name, author).await?;
-        self.delete_unbound(sources, author).await;
-        Ok(())
-    }
+        let (topic, turn) = (&name.topic, self.turn(&name.topic).await);
+        let Some(settings) = self.exchange_settings(name) else { return Ok(()) };
+        delete_topic(&self.queues, topic, author).await?;
 
-    /// Return the exchanges that it was bound to.
-    async fn remove_exchange(&self, name: &Name, author: &Author) -> Result<Vec<TopicName>> {
-        let (topic, mesh) = (&name.topic, &self.node().mesh);
-        let _turn = self.turn(topic).await;
-        let Some(settings) = self.exchange_settings(name) else { return Ok(Vec::new()) };
-        // Another protocol may consume the topic.
-        if mesh.current_view().await.channels(topic.as_str()).is_empty() {
-            let whole = bruit_gossip::Name::topic(topic.clone());
-            match self.queues.change(&whole, Action::Delete, &Asker::client(author.clone())).await {
-                Ok(_) | Err(Error::NoTopic) => {}
-                Err(error) => return Err(failure(error)),
-            }
-        }
-
-        let (view, alternate) = (mesh.view(), alternate_route(name, &settings).map(|it| it.key));
-        let is_own = |it: &&bruit_gossip::Policy| {
-            it.key.starts_with(EXCHANGE) || Some(&it.key) == alternate.as_ref() || binding_in(it).is_some()
-        };
+        let view = self.node().mesh.view();
+        let outgoing = view.policies_naming(topic.as_str()).filter(|it| binding_in(it).is_some());
         let incoming = Vec::from_iter(bindings_to(&view, topic).map(unset));
-        let all = Vec::from_iter(
-            view.policies_naming(topic.as_str()).filter(is_own).map(unset).chain(incoming.clone()),
-        );
+        let own = declaration(name, &settings).into_iter().map(|it| Setting::new(&it.pattern, &it.key, None));
+        let all = Vec::from_iter(own.chain(outgoing.map(unset)).chain(incoming.clone()));
         self.change_policies(topic, &all, &format!("deleted the {name}"), author).await?;
-        Ok(sources_of(&incoming))
+        drop(turn);
+        self.delete_unbound(sources_of(&incoming), author).await;
+        Ok(())
     }
 
     /// Delete those of these exchanges that are auto-delete and have lost their last binding. In doubt, one stays.
@@ -97,8 +105,47 @@ impl Server {
                 && !self.has_bindings(&topic).await
             {
                 let name = Name::exchange(&declared.vhost.into(), &declared.name);
-                exchanges.extend(Box::pin(self.remove_exchange(&name, author)).await.unwrap_or_default());
+                exchanges.extend(Box::pin(self.remove_unbound(&name, author)).await.unwrap_or_default());
             }
         }
+    }
+
+    /// Take the declaration away, and only then look for bindings again. Whoever binds does the same
+    /// [the other way round](Self::keeps_source), so one of the two notices. Return the exchanges that this one was bound to.
+    async fn remove_unbound(&self, name: &Name, author: &Author) -> Result<Vec<TopicName>> {
+        let (topic, did) = (&name.topic, format!("deleted the {name}"));
+        let _turn = self.turn(topic).await;
+        let Some(settings) = self.exchange_settings(name) else { return Ok(Vec::new()) };
+        let policies = declaration(name, &settings);
+        let unsets = Vec::from_iter(policies.iter().map(|it| Setting::new(&it.pattern, &it.key, None)));
+        self.change_policies(topic, &unsets, &did, author).await?;
+        if self.has_bindings(topic).await {
+            let sets = Vec::from_iter(policies.iter().map(Setting::of));
+            self.change_policies(
+                topic,
+                &sets,
+                &format!("kept the {name}, which has a binding again"),
+                author,
+            )
+            .await?;
+        }
+        if self.exchange_settings(name).is_some() {
+            return Ok(Vec::new());
+        }
+
+        // The topic's deletion would end the bindings of a client that is declaring the exchange again right now.
+        let (queues, former, by) = (Arc::clone(&self.queues), topic.clone(), author.clone());
+        self.node().env.background.spawn(Box::pin(async move {
+            sleep(TOPIC_STAYS).await;
+            if Declared::exchange(&queues.node().broker.policies(), &former).is_none() {
+                // It holds no message that anybody waits for.
+                let _ = delete_topic(&queues, &former, &by).await;
+            }
+        }));
+        let incoming = Vec::from_iter(bindings_to(&self.node().mesh.view(), topic).map(unset));
+        if !incoming.is_empty() {
+            self.change_policies(topic, &incoming, &did, author).await?;
+        }
+        Ok(sources_of(&incoming))
     }
 }

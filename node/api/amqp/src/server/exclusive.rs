@@ -40,6 +40,7 @@ pub(crate) struct ExclusiveQueue {
     direct: Arc<Link>,
     state: Mutex<State>,
     _shown: Named,
+    _counted: Counted,
 }
 
 struct State {
@@ -115,7 +116,7 @@ impl Server {
         if all.contains_key(&name.topic) {
             return Err(name.locked());
         }
-        let topic = name.topic_at(node);
+        let (topic, _counted) = (name.topic_at(node), self.exclusive_queues.take()?);
         self.node()
             .broker
             .private()
@@ -133,8 +134,10 @@ impl Server {
         };
         let holder = Holder { node, number: self.number() };
         let full_name = self.node().broker.policies().amqp_name(topic.as_str()).unwrap_or_default();
+        let full_name = full_name.replacen(&name.text, &name.without_secret(), 1);
         let (state, _shown) = (Mutex::new(state), self.node().watch.callers.name_queue(&topic, full_name));
-        let queue = ExclusiveQueue { name, topic, settings, owner, on_gap, holder, direct, state, _shown };
+        let queue =
+            ExclusiveQueue { name, topic, settings, owner, on_gap, holder, direct, state, _shown, _counted };
         let queue = Arc::new(queue);
         all.insert(queue.name.topic.clone(), Arc::clone(&queue));
         Ok(queue)
@@ -163,6 +166,12 @@ impl Server {
     }
 
     pub(crate) async fn delete_exclusive(self: &Arc<Self>, queue: &ExclusiveQueue, author: &Author) {
+        if !self.outlast_dead_letters(&queue.topic).await {
+            tracing::warn!(
+                "the exclusive queue {} ends with dead letters that cannot move to their exchange",
+                queue.topic
+            );
+        }
         let (bindings, registrar) = {
             let mut state = queue.state.lock();
             if std::mem::replace(&mut state.is_deleted, true) {
@@ -218,7 +227,10 @@ impl Server {
         }
 
         let did = format!("bound exclusive queues of this node to the {}", wanted.source);
-        let shown = self.show_interest(exchange, &route, &did, author).await;
+        let mut shown = self.show_interest(exchange, &route, &did, author).await;
+        if shown.is_ok() && !self.keeps_source(wanted).await {
+            shown = Err(wanted.source.not_found());
+        }
         let bindings = &mut queue.state.lock().bindings;
         match &shown {
             Ok(()) => bindings.get_mut(&place).into_iter().for_each(|it| it.is_routed = true),

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bruit_cluster::policies::Setting;
-use bruit_gossip::NodeId;
+use bruit_gossip::{MemberState, NodeId};
 use bruit_policy::Policy;
 use bruit_queues::Author;
 use bruit_wire::{TopicName, amqp};
@@ -119,8 +119,12 @@ impl Server {
 
     /// Whether any of these nodes may have an exclusive queue that is bound to an exchange.
     pub(crate) async fn is_linked_at(&self, nodes: &[NodeId], exchange: &TopicName) -> bool {
-        let live = self.live_nodes();
-        let nodes = Vec::from_iter(nodes.iter().copied().filter(|it| live.contains(it)));
+        // One that is down may only be cut off.
+        let view = self.node().mesh.view();
+        let may_run = |it: &NodeId| {
+            *it == view.me() || view.member(*it).is_some_and(|it| it.state != MemberState::Left)
+        };
+        let nodes = Vec::from_iter(nodes.iter().copied().filter(may_run));
         let answers = self.ask(&nodes, &IsLinked(exchange.clone()), Doubtful::Ask).await;
         answers.silent.is_some() || answers.said.into_values().any(|is_linked| is_linked)
     }

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_gossip::{MemberState, NodeId};
+use bruit_gossip::NodeId;
 use bruit_wire::{TopicName, amqp::CHANNEL};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -214,9 +214,7 @@ impl Server {
     }
 
     fn missing(&self) -> Found {
-        Found::Missing {
-            is_certain: self.node().mesh.view().members().iter().all(|it| it.state != MemberState::Down),
-        }
+        Found::Missing { is_certain: !self.lacks_a_member() }
     }
 
     /// After an exclusive queue was made here: wait until no node relies on having been told that there is none.

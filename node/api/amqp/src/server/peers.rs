@@ -7,7 +7,7 @@ use std::{
 };
 
 use bruit_cluster::ask::{INTERACTIVE, NodeName};
-use bruit_gossip::{Member, NodeId};
+use bruit_gossip::{Member, MemberState, NodeId};
 use bruit_wire::Capability;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -45,6 +45,17 @@ impl Server {
         let others =
             view.members().iter().filter(|it| it.is_live() && it.peer.id != view.me()).map(|it| it.peer.id);
         others.filter(|it| !view.lacks(*it, Capability::Amqp)).chain([view.me()]).collect()
+    }
+
+    /// Whether a member is down, and so may only be cut off.
+    pub(crate) fn lacks_a_member(&self) -> bool {
+        self.node().mesh.view().members().iter().any(|it| it.state == MemberState::Down)
+    }
+
+    /// Whether a change may have been made that this node has not heard of.
+    pub(crate) fn may_be_behind(&self) -> bool {
+        let mesh = &self.node().mesh;
+        !mesh.members().has_settled() || !mesh.view().members().iter().all(Member::is_live)
     }
 
     /// Ask nodes concurrently. This one may be among them.

@@ -5,19 +5,19 @@ use std::time::Duration;
 use bruit_cluster::policies::Setting;
 use bruit_delivery::dead_letters::dead_letter_channel;
 use bruit_gossip::View;
-use bruit_policy::{HOME, UNUSED};
+use bruit_policy::{Policy, UNUSED};
 use bruit_queues::{Action, Asker, Author, Error, subscribing};
 use bruit_wire::{TopicName, amqp};
 
 use super::{
     Server,
     bindings::{bindings_to, sources_of, unset},
-    census::Among,
+    census::{Among, Census},
     failure,
     lookup::Found,
 };
 use crate::{
-    arguments::{Declared, QUEUE_KEYS, Settings},
+    arguments::{Declared, Settings},
     codec::{Code, Result},
     name::{Name, channel_in, queue_in},
 };
@@ -36,11 +36,14 @@ pub(crate) fn policies_of<'a>(
     declared: Option<&Declared>,
 ) -> Vec<&'a bruit_gossip::Policy> {
     let pattern = queue_in(topic).to_string();
-    let is_own = |it: &&bruit_gossip::Policy| match declared {
-        _ if it.pattern == pattern && it.key.starts_with("amqp-") => true,
-        Some(_) if it.pattern == pattern => QUEUE_KEYS.contains(&it.key.as_str()),
-        Some(declared) => it.key == HOME && declared.settings.needs_home(),
-        None => false,
+    let name = |it: &Declared| Name::queue(&it.vhost.as_str().into(), &it.name);
+    let given =
+        declared.map(|it| it.settings.queue_policies(&name(it), topic, it.owns_topic)).unwrap_or_default();
+    let is_auto_delete = amqp::Kind::of(topic.as_str()) == Some(amqp::Kind::AutoDeleteQueue);
+    let is_own = |it: &&bruit_gossip::Policy| {
+        let is_of_consumers = it.key.starts_with("amqp-") || (is_auto_delete && it.key == UNUSED);
+        (it.pattern == pattern && is_of_consumers)
+            || given.iter().any(|own| (&own.pattern, &own.key) == (&it.pattern, &it.key))
     };
     view.policies_naming(topic.as_str()).filter(is_own).chain(bindings_to(view, topic)).collect()
 }
@@ -52,6 +55,13 @@ pub(crate) fn leftovers(view: &View, topic: &TopicName, declared: Option<&Declar
     }
     let deleted_ms = view.last_deletion(&channel_in(topic)).ms();
     policies_of(view, topic, declared).into_iter().filter(|it| it.set_ms <= deleted_ms).map(unset).collect()
+}
+
+/// What it takes to have one declaration's policies in place of another's. An old limit would otherwise drop the new queue's messages.
+fn replacing(old: &[Policy], new: &[Policy]) -> Vec<Setting> {
+    let gone =
+        old.iter().filter(|it| !new.iter().any(|new| (&new.pattern, &new.key) == (&it.pattern, &it.key)));
+    gone.map(|it| Setting::new(&it.pattern, &it.key, None)).chain(new.iter().map(Setting::of)).collect()
 }
 
 impl Server {
@@ -80,6 +90,14 @@ impl Server {
         if self.has_channel(topic) { current.check_same(settings, name).map(|()| true) } else { Ok(false) }
     }
 
+    pub(crate) async fn renew_queue(&self, topic: &TopicName, name: &Name) {
+        if self.may_be_behind() {
+            let policies =
+                self.declared(topic).map(|it| it.settings.queue_policies(name, topic, it.owns_topic));
+            self.renew(&channel_in(topic), &policies.unwrap_or_default()).await;
+        }
+    }
+
     /// Make a queue that no node was found to have. Another connection may be quicker, so the caller has to look again.
     pub(crate) async fn create_queue(&self, name: &Name, settings: &Settings, author: &Author) -> Result {
         self.check_members()?;
@@ -96,19 +114,26 @@ impl Server {
         let owns_topic = !view.knows(topic.as_str())
             || amqp::Kind::of(topic.as_str()).is_some()
             || earlier.as_ref().is_some_and(|it| it.owns_topic);
-        let own = Vec::from_iter(settings.queue_policies(name, &topic, owns_topic).iter().map(Setting::of));
+        let own = settings.queue_policies(name, &topic, owns_topic);
+        let policies = |it: &Declared| it.settings.queue_policies(name, &topic, it.owns_topic);
+        // A declaration that has failed, or whose node has died, leaves its policies without a queue.
+        let failed = earlier.as_ref().map(policies).unwrap_or_default();
         // The policies come first, so that they hold for the first message.
-        let all = [leftovers(&view, &topic, earlier.as_ref()), own.clone()].concat();
+        let all = [leftovers(&view, &topic, earlier.as_ref()), replacing(&failed, &own)].concat();
         let did = format!("declared the {name}");
         self.change_policies(&topic, &all, &did, author).await?;
         if let Some(established) = subscribing(mesh, channel_in(&topic)) {
             established.await.map_err(failure)?;
         }
-        if self.declared(&topic).is_none() {
+
+        let again = match self.declared(&topic) {
+            Some(current) if current.settings == *settings => return Ok(()),
+            // Another node has made it at the same time, and with other arguments.
+            Some(winner) => replacing(&own, &policies(&winner)),
             // A janitor has taken them for the leftovers that they replace.
-            self.change_policies(&topic, &own, &did, author).await?;
-        }
-        Ok(())
+            None => replacing(&[], &own),
+        };
+        self.change_policies(&topic, &again, &did, author).await
     }
 
     /// Fail unless AMQP has declared a queue. Otherwise its messages may be somebody else's.
@@ -125,6 +150,11 @@ impl Server {
 
     /// Delete a queue with its dead letters, policies and bindings. Its topic goes too if it was made for it, and has no other channel.
     pub(crate) async fn delete_queue(&self, topic: &TopicName, name: &Name, author: &Author) -> Result {
+        if !self.outlast_dead_letters(topic).await {
+            let why =
+                format!("{name} has dead letters that cannot move to their exchange now: see bruit doctor");
+            return Err(Code::PreconditionFailed.because(why));
+        }
         let turn = self.turn(&name.topic).await;
         let view = self.node().mesh.current_view().await;
         let Some(declared) = self.declared(topic).filter(|_| self.has_channel(topic)) else { return Ok(()) };
@@ -161,9 +191,14 @@ impl Server {
         {
             return;
         }
-        let census = self.census(topic, Among::All).await;
-        if census.consumers == 0
-            && census.silent.is_none()
+        // The policy `unused` deletes it later.
+        if self.lacks_a_member() {
+            return;
+        }
+        let is_abandoned = |census: Census| census.consumers == 0 && census.silent.is_none();
+        if is_abandoned(self.census(topic, Among::All).await)
+            && self.outlast_dead_letters(topic).await
+            && is_abandoned(self.close(topic).await)
             && self.known(name) == Some(Found::Shared(topic.clone()))
         {
             // If this fails, the policy `unused` deletes it.
@@ -180,6 +215,10 @@ impl Server {
         is_exclusive: bool,
         author: &Author,
     ) -> Result {
+        self.outlast_closing(topic).await;
+        if !self.has_channel(topic) {
+            return Err(name.not_found());
+        }
         let (view, pattern) = (self.node().mesh.view(), queue_in(topic).to_string());
         let has = |key| view.policy(&pattern, key).is_some();
         let is_auto_delete = amqp::Kind::of(topic.as_str()) == Some(amqp::Kind::AutoDeleteQueue);

@@ -327,7 +327,7 @@ impl Channel {
     }
 
     /// Whether some are on their way to becoming dead letters.
-    pub(crate) fn is_failing(&self) -> bool {
+    pub fn is_failing(&self) -> bool {
         self.state.lock().failing
     }
 

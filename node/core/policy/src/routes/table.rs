@@ -185,6 +185,21 @@ impl Policies {
         stores: impl Fn(&TopicName) -> bool,
         max_bytes: usize,
     ) -> Result<Vec<Reached<'a>>, TooWide> {
+        self.route_without(|_| false, topic, messages, stores, max_bytes)
+    }
+
+    /// The same as if some routes were not there.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn route_without<'a, 'm>(
+        &'a self,
+        is_void: impl Fn(&Route) -> bool,
+        topic: &'a TopicName,
+        messages: impl Iterator<Item = Content<'m>> + Clone,
+        stores: impl Fn(&TopicName) -> bool,
+        max_bytes: usize,
+    ) -> Result<Vec<Reached<'a>>, TooWide> {
         let table = &self.index.routes;
         let size =
             |content: Content<'_>| content.headers.as_bytes().len() + content.body.len() + MESSAGE_OVERHEAD;
@@ -215,12 +230,13 @@ impl Policies {
             while let Some(here) = to_leave.pop() {
                 let junctions = &reached[here].junctions;
                 junctions.iter().for_each(|junction| junction.add_fitting(content, &mut taken));
+                taken.retain(|route| !is_void(route));
                 if taken.is_empty() {
                     taken.extend(junctions.iter().flat_map(|junction| &junction.otherwise));
                 }
                 taken.extend(junctions.iter().flat_map(|junction| &junction.always));
 
-                for route in taken.drain(..) {
+                for route in taken.drain(..).filter(|route| !is_void(route)) {
                     let there = *places.entry(&route.target).or_insert_with(|| {
                         reached.push(table.reach(&route.target, Some(route), stores(&route.target)));
                         reached.len() - 1

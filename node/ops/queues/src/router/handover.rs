@@ -27,7 +27,7 @@ use super::{Message, Pending, PublishRouter, exclusive::Targets, owned::Owned};
 /// Where a node takes [deliveries](PublishRouter::take_handover).
 pub const HANDOVER_PATH: &str = "/amqp/handover";
 
-/// How long a request may take, and the pause after one that has failed.
+/// How long a request may take beside a second for each MB, and the pause after one that has failed.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(200);
 /// The pause while the node is down. Nothing is sent then.
@@ -36,8 +36,12 @@ const LOOK: Duration = Duration::from_millis(500);
 const PATIENCE: Duration = Duration::from_secs(5);
 /// For how long messages wait for a node that is no member. Its route may have come before the news that it has joined.
 const UNKNOWN_FOR: Duration = Duration::from_secs(30);
+/// For how many nodes that are no members the messages to a queue's own name wait. Clients can make such nodes up.
+const UNKNOWN_MAX: usize = 4;
 /// No further publish joins a request of this many bytes.
 const REQUEST_BYTES: usize = 1 << 20;
+/// With those before it, a larger publish might not fit into a request.
+const PUBLISH_MAX: usize = 14 << 20;
 /// Most bytes that are kept for a node after their publishers were answered.
 const KEPT_MAX: usize = 8 << 20;
 /// What a publish takes in an outbox beside its messages, in bytes.
@@ -167,16 +171,26 @@ impl Outbox {
 }
 
 impl PublishRouter {
-    /// Give each node its part of a publish, and add what to wait for to `pending`.
+    /// Whether a node that a client has named can have an outbox.
+    pub(super) fn has_room_for(&self, node: NodeId) -> bool {
+        let view = self.mesh.view();
+        let is_unknown = |it: &NodeId| *it != view.me() && view.member(*it).is_none();
+        !is_unknown(&node) || {
+            let outboxes = &self.handovers.sending.lock().outboxes;
+            outboxes.contains_key(&node) || outboxes.keys().filter(|it| is_unknown(it)).count() < UNKNOWN_MAX
+        }
+    }
+
+    /// Give each node its part of a publish that was made `age` ago, and add what to wait for to `pending`.
     pub(super) fn hand_over(
         self: &Arc<Self>,
         mut parts: BTreeMap<NodeId, Targets>,
-        messages: &[Message<'_>],
+        (messages, age): (&[Message<'_>], Duration),
         signal: Option<&Arc<bruit_delivery::Signal>>,
         pending: &mut Pending,
     ) {
         if let Some(targets) = parts.remove(&self.mesh.node_id()) {
-            let received = self.receive(&targets, messages, Duration::ZERO, signal);
+            let received = self.receive(&targets, messages, age, signal);
             pending.tickets.extend(received.tickets);
             pending.note_taken(received.refused.map_or(Ok(received.taken), Err));
         }
@@ -185,7 +199,13 @@ impl PublishRouter {
         }
 
         let messages = Arc::new(Owned::of(messages));
-        let (view, published_at) = (self.mesh.view(), Instant::now());
+        if messages.bytes() > PUBLISH_MAX {
+            let why =
+                format!("an exclusive queue at another node takes at most {} MiB at once", PUBLISH_MAX >> 20);
+            return pending.note_taken(Err(Refused::Failed(why.into())));
+        }
+        let (view, now) = (self.mesh.view(), Instant::now());
+        let published_at = now.checked_sub(age).unwrap_or(now);
         pending.handed_bytes = messages.bytes();
         let mut sending = self.handovers.sending.lock();
         sending.count += 1;
@@ -269,8 +289,9 @@ impl PublishRouter {
             .get(&peer.id)
             .map(|outbox| (outbox.request(self.mesh.node_id(), self.start), outbox.missed.clone()));
         let Some((request, missed)) = made else { return false };
-        let questions = self.mesh.questions();
-        let mut responses = questions.call::<Response>(vec![peer], (HANDOVER_PATH, &request), TIMEOUT).await;
+        let bytes = request.publishes.iter().map(|it| it.messages.bytes()).sum::<usize>();
+        let (questions, timeout) = (self.mesh.questions(), TIMEOUT + Duration::from_micros(bytes as u64));
+        let mut responses = questions.call::<Response>(vec![peer], (HANDOVER_PATH, &request), timeout).await;
         let Some(Ok(response)) = responses.remove(&peer.id) else { return false };
 
         let is_whole = response.len() == request.publishes.len();

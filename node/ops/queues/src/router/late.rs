@@ -28,6 +28,7 @@ use bruit_journal::{admission::Refused, ranges::RangeSet};
 use bruit_policy::{Policies, Policy};
 use bruit_wire::{
     TopicName,
+    amqp::Kind,
     nsq::{Content, MessageView},
 };
 use parking_lot::Mutex;
@@ -61,6 +62,8 @@ pub(super) struct LateWork {
     kept: Mutex<BTreeSet<TopicName>>,
     /// Whether messages are kept although this node has no peers.
     keeps_always: AtomicBool,
+    /// The same for AMQP's exchanges, whose bindings have to hold from `bind-ok` on.
+    keeps_exchanges: AtomicBool,
     recent: Mutex<Recents>,
     more: Notify,
     failures: LogThrottle,
@@ -120,15 +123,17 @@ impl Recents {
 
 impl PublishRouter {
     /// Say whether topics with `store=off` keep messages at a node without peers too. Nobody misses a node that has never joined.
-    pub fn keep_always(&self, keeps: bool) {
+    /// Exchanges do so wherever the node `expects_peers`.
+    pub fn keep_always(&self, keeps: bool, expects_peers: bool) {
         self.late.keeps_always.store(keeps, Relaxed);
+        self.late.keeps_exchanges.store(keeps || expects_peers, Relaxed);
     }
 
     /// The topic of this name, which only routes, if it is to keep what passes now.
     pub(super) fn keeper(&self, name: &TopicName) -> Option<Arc<Topic>> {
-        if name.is_ephemeral()
-            || !(self.late.keeps_always.load(Relaxed) || self.mesh.policies().may_miss_routes())
-        {
+        let is_exchange = Kind::of(name.as_str()) == Some(Kind::Exchange);
+        let always = if is_exchange { &self.late.keeps_exchanges } else { &self.late.keeps_always };
+        if name.is_ephemeral() || !(always.load(Relaxed) || self.mesh.policies().may_miss_routes()) {
             return None;
         }
         self.broker.topic_or_create(name).ok()
@@ -257,9 +262,13 @@ impl PublishRouter {
                 || (it.timestamp > routes.followed_at() && clock.was_shown_early(it.timestamp / 1_000_000));
             routes.applied_at(if is_early { 0 } else { it.timestamp })
         };
+        // An exclusive queue gets only what was published after it was bound, so each batch needs an age.
+        let is_exchange = Kind::of(topic.name().as_str()) == Some(Kind::Exchange);
+        let second = |(_, it): &(u64, MessageView<'_>)| is_exchange.then_some(it.timestamp / 1_000_000_000);
         let mut copies = 0;
         for alike in stored.chunk_by(|one, next| {
             applied(one).map(std::ptr::from_ref) == applied(next).map(std::ptr::from_ref)
+                && second(one) == second(next)
         }) {
             let Some(before) = applied(&alike[0]) else { continue };
             let messages = Vec::from_iter(alike.iter().map(|(sequence, it)| {
@@ -274,7 +283,9 @@ impl PublishRouter {
 
             let most = self.most_at_once(topic.name(), &messages);
             for (messages, stored) in messages.chunks(most).zip(alike.chunks(most)) {
-                let (count, routed) = self.copy_missed(topic.name(), messages, before).await?;
+                let (count, routed) = self
+                    .copy_missed(topic.name(), messages, before, stored[stored.len() - 1].1.timestamp)
+                    .await?;
                 copies += count;
                 // A new node has stored them only because it did not know of `store=off` either.
                 let is_front =
@@ -301,12 +312,13 @@ impl PublishRouter {
     }
 
     /// Store messages in the topics that they reach now, and did not reach by the routes `before`. Return the number of copies,
-    /// and how many of the messages, from the first on, are in any target then.
+    /// and how many of the messages, from the first on, are in any target then. `latest` is the timestamp of the last one.
     async fn copy_missed(
         self: &Arc<Self>,
         source: &TopicName,
         messages: &[Message<'_>],
         before: &Policies,
+        latest: i64,
     ) -> Result<(usize, usize), Refused> {
         let policies = self.broker.policies();
         let mut reached = self.reach(&policies, source, messages)?;
@@ -325,7 +337,15 @@ impl PublishRouter {
         let parts = parts.collect::<Result<Vec<_>, _>>()?;
         self.check_room(&parts, messages, Admit::Owed)?;
         self.take_steps(&parts, messages, Admit::Owed, InLine::default()).await?;
-        self.hand_over(for_nodes, messages, None, &mut Pending::default());
+        // Waiting keeps a long backlog out of memory. An exclusive queue that is full just misses them.
+        let (mut handed, age) = (Pending::default(), self.broker.clock().timestamp().saturating_sub(latest));
+        self.hand_over(
+            for_nodes,
+            (messages, Duration::from_nanos(age.max(0).unsigned_abs())),
+            None,
+            &mut handed,
+        );
+        let _ = handed.durable(&self.broker).await;
 
         Ok((parts.iter().map(|part| part.indexes.len()).sum(), routed))
     }
@@ -335,8 +355,14 @@ impl PublishRouter {
         loop {
             let Some(oldest) = self.late.recent.lock().publishes.front().cloned() else { return };
             if oldest.timestamp <= missed_until {
-                if let Err(why) =
-                    self.copy_missed(&oldest.source, &oldest.messages.messages(), &oldest.policies).await
+                if let Err(why) = self
+                    .copy_missed(
+                        &oldest.source,
+                        &oldest.messages.messages(),
+                        &oldest.policies,
+                        oldest.timestamp,
+                    )
+                    .await
                 {
                     return self.late.note_failure(&oldest.source, &why);
                 }

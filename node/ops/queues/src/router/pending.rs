@@ -42,6 +42,8 @@ pub struct Pending {
     /// Whether it fails if any message is unrouted.
     pub(super) needs_taker: bool,
     pub(super) published: Accepted,
+    pub(super) has_one_target: bool,
+    pub(super) is_stored: bool,
 }
 
 impl Pending {
@@ -50,9 +52,14 @@ impl Pending {
         self.forwarded.as_ref().map_or(0, |(_, bytes)| *bytes) + self.handed_bytes
     }
 
-    /// See [`Accepted::targets`].
-    pub const fn targets(&self) -> Option<usize> {
-        self.published.targets
+    /// Whether its routes lead to one topic, exclusive queues aside. Those get their parts whatever the others say.
+    pub const fn has_one_target(&self) -> bool {
+        self.has_one_target
+    }
+
+    /// Whether every topic has its part, but for an exclusive queue that has refused it.
+    pub const fn is_stored(&self) -> bool {
+        self.is_stored
     }
 
     /// Whether its outcome follows from its `tickets` and what is `forwarded` alone.
@@ -99,6 +106,7 @@ impl Pending {
             self.note_taken(outcome.unwrap_or(Err(Refused::Exiting)));
         }
 
+        self.is_stored = true;
         Poll::Ready(match self.refused.take() {
             Some(why) => Err(why),
             None if self.needs_taker && !self.published.unrouted.is_empty() => Err(Refused::coded(

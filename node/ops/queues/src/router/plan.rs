@@ -146,8 +146,13 @@ impl PublishRouter {
     ) -> Result<Vec<Reached<'a>>, Refused> {
         let contents = messages.iter().map(|(content, _)| *content);
         let is_storing = |topic: &TopicName| stores(&self.broker, &self.mesh, policies, topic);
-        let reached = policies.route_within(source, contents, is_storing, self.max_routed);
-        let mut reached = reached.map_err(|too_wide| {
+        let mut reached = policies.route_within(source, contents.clone(), is_storing, self.max_routed);
+        // That is rare, and asking for each route of each message would be slow.
+        let is_left_over = |route: &Route| self.is_left_over(route);
+        if reached.iter().flatten().any(|it| it.by.is_some_and(is_left_over)) {
+            reached = policies.route_without(is_left_over, source, contents, is_storing, self.max_routed);
+        }
+        reached.map_err(|too_wide| {
             let (limit, refusal) = match too_wide {
                 TooWide::Topics => {
                     (format!("{} topics", grouped(TARGETS_MAX as f64)), Code::TooManyCopies.into())
@@ -161,9 +166,7 @@ impl PublishRouter {
             let why =
                 format!("the routes of {source} would copy this publish to more than {limit}: {advice}");
             Refused::coded(refusal, &why)
-        })?;
-        reached.retain(|it| !it.by.is_some_and(|route| self.is_left_over(route)));
-        Ok(reached)
+        })
     }
 
     /// Whether a route is the binding of an AMQP queue that has been deleted since. It is about to be unset, and must not make a
