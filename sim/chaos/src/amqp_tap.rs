@@ -11,11 +11,8 @@
 
 mod consuming;
 mod declaring;
-mod frames;
 mod publishing;
 mod repeat;
-mod tables;
-mod topology;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -30,27 +27,22 @@ use bruit_wire::amqp::{CHANNEL, DEFAULT_VHOST, Kind};
 use self::{
     consuming::{Consumer, Held},
     declaring::Asked,
-    frames::{Command, Item, Reader},
     publishing::Unconfirmed,
     repeat::Login,
-    topology::Topology,
 };
 use crate::{
+    amqp::{
+        Shared,
+        frames::{self, Command, Item, Reader},
+        tables,
+        topology::{self, Topology},
+    },
     board::{Board, Client},
     conduct::OUTSIDER,
     ledger::{Id, Party},
     lost_ack::LostAck,
     tap::Tap,
 };
-
-/// What the AMQP connections of a run share. It is never locked together with the ledger.
-#[derive(Default)]
-pub(crate) struct Shared {
-    /// By virtual host.
-    topologies: BTreeMap<String, Topology>,
-    /// By `topic/channel` and id: the deliveries that [`repeat`]s have to look like.
-    originals: BTreeMap<(String, Id), Box<Command>>,
-}
 
 /// The tap of a connection that speaks AMQP.
 pub(crate) struct AmqpTap {

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use crate::{
-    amqp_tap,
+    amqp,
     bit_rate::BitRate,
     conduct::Manner,
     cpu_share::CpuShare,
@@ -39,7 +39,7 @@ pub(crate) struct Board {
     pub(crate) env: Env,
     pub(crate) now: Mutex<Conditions>,
     pub(crate) ledger: Mutex<Ledger>,
-    pub(crate) amqp: Mutex<amqp_tap::Shared>,
+    pub(crate) amqp: Mutex<amqp::Shared>,
     pub(crate) sidecars: Mutex<Sidecars>,
     pub(crate) lines: Mutex<Lines>,
     pub(crate) meter: Mutex<Meter>,

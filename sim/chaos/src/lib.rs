@@ -19,6 +19,7 @@
 //! [`program`] touch the operating system.
 
 mod ack_tap;
+mod amqp;
 pub mod amqp_client;
 mod amqp_consuming;
 mod amqp_publishing;

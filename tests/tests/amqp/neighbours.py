@@ -116,7 +116,7 @@ class Absences(AmqpCase):
 
         def is_reported():
             channel.call("queue.unbind", queue=bound_queue(channel, exchange), exchange=exchange)
-            return "routes_missed" in json.dumps(stays.get("/mesh/events"))
+            return "routes_missed" in json.dumps(stays.get("/events"))
 
         self.assertFalse(is_reported())
         dies.crash()

@@ -15,7 +15,7 @@ use bruit_wire::{
 use super::tables;
 
 #[derive(Default)]
-pub(super) struct Topology {
+pub(crate) struct Topology {
     /// Whether each queue that is known to exist is exclusive or auto-delete.
     queues: BTreeMap<String, bool>,
     exchanges: BTreeMap<String, Exchange>,
@@ -30,7 +30,7 @@ struct Exchange {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Binding {
+pub(crate) struct Binding {
     target: Target,
     key: String,
     /// `None` stands for a value that is no text.
@@ -38,7 +38,7 @@ pub(super) struct Binding {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Target {
+pub(crate) enum Target {
     Queue(String),
     Exchange(String),
 }
@@ -53,7 +53,7 @@ enum State {
 }
 
 impl Binding {
-    pub(super) fn new(target: Target, key: &str, arguments: &FieldTable) -> Self {
+    pub(crate) fn new(target: Target, key: &str, arguments: &FieldTable) -> Self {
         let arguments = arguments.into_iter().map(|(name, value)| (name.to_string(), tables::text(value)));
         Self { target, key: key.to_owned(), arguments: arguments.collect() }
     }
@@ -82,26 +82,26 @@ impl Binding {
 
 impl Topology {
     /// Nodes name exclusive queues and direct replies with `amq.`.
-    pub(super) fn is_temporary(&self, queue: &str) -> bool {
+    pub(crate) fn is_temporary(&self, queue: &str) -> bool {
         self.queues.get(queue).copied().unwrap_or_else(|| queue.starts_with("amq."))
     }
 
-    pub(super) fn has_queue(&self, queue: &str) -> bool {
+    pub(crate) fn has_queue(&self, queue: &str) -> bool {
         self.queues.contains_key(queue)
     }
 
     /// A passive declaration does not say whether the queue `is_temporary`.
-    pub(super) fn declare_queue(&mut self, queue: &str, is_temporary: Option<bool>) {
+    pub(crate) fn declare_queue(&mut self, queue: &str, is_temporary: Option<bool>) {
         self.queues.insert(queue.to_owned(), is_temporary.unwrap_or_else(|| self.is_temporary(queue)));
     }
 
-    pub(super) fn declare_exchange(&mut self, name: &str, kind: String, alternate: Option<String>) {
+    pub(crate) fn declare_exchange(&mut self, name: &str, kind: String, alternate: Option<String>) {
         let exchange = self.exchanges.entry(name.to_owned()).or_default();
         (exchange.kind, exchange.alternate) = (Some(kind), alternate);
     }
 
     /// The bindings from it and to it go with it.
-    pub(super) fn delete(&mut self, target: &Target) {
+    pub(crate) fn delete(&mut self, target: &Target) {
         for (name, exchange) in &mut self.exchanges {
             let is_source = matches!(target, Target::Exchange(deleted) if deleted == name);
             let bindings = exchange.bindings.iter_mut().filter(|(it, _)| is_source || it.target == *target);
@@ -109,7 +109,7 @@ impl Topology {
         }
     }
 
-    pub(super) fn bind(&mut self, exchange: &str, binding: Binding) {
+    pub(crate) fn bind(&mut self, exchange: &str, binding: Binding) {
         let state = self.state(exchange, binding);
         if *state == State::Removed {
             *state = State::Asked;
@@ -117,14 +117,14 @@ impl Topology {
     }
 
     /// A removal that was asked for in between may have come after the binding.
-    pub(super) fn confirm(&mut self, exchange: &str, binding: Binding, now: u64) {
+    pub(crate) fn confirm(&mut self, exchange: &str, binding: Binding, now: u64) {
         let state = self.state(exchange, binding);
         if *state != State::Removed {
             *state = State::Confirmed(now);
         }
     }
 
-    pub(super) fn unbind(&mut self, exchange: &str, binding: Binding) {
+    pub(crate) fn unbind(&mut self, exchange: &str, binding: Binding) {
         *self.state(exchange, binding) = State::Removed;
     }
 
@@ -138,7 +138,7 @@ impl Topology {
     }
 
     /// The lasting queues that a message has to reach through its exchange, each with the time at which it was last bound.
-    pub(super) fn route(&self, message: Headers<'_>) -> BTreeMap<String, u64> {
+    pub(crate) fn route(&self, message: Headers<'_>) -> BTreeMap<String, u64> {
         let (mut queues, mut seen) = (BTreeMap::new(), BTreeSet::new());
         let mut ahead = vec![header(message, EXCHANGE)];
         while let Some(name) = ahead.pop() {

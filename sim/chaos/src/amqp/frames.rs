@@ -7,10 +7,11 @@ use amq_protocol::{
     protocol::{AMQPClass, BasicProperties, constants::FRAME_METHOD},
 };
 
-use crate::tap::SIZE_MAX;
+/// Longest frame or body that is followed. The node enforces its own limits.
+const SIZE_MAX: usize = 256 << 20;
 
 #[derive(Default)]
-pub(super) struct Reader {
+pub(crate) struct Reader {
     /// The beginning of a frame.
     input: Vec<u8>,
     /// By channel: a method that awaits content, and the size of its body once that is known.
@@ -19,7 +20,7 @@ pub(super) struct Reader {
     is_lost: bool,
 }
 
-pub(super) enum Item {
+pub(crate) enum Item {
     Command(Box<Command>),
     /// The protocol header, a heartbeat, or what is not understood.
     Other(Vec<u8>),
@@ -27,25 +28,25 @@ pub(super) enum Item {
 
 /// A method, and its content if it has any.
 #[derive(Clone)]
-pub(super) struct Command {
-    pub(super) channel: u16,
-    pub(super) method: AMQPClass,
-    pub(super) properties: BasicProperties,
-    pub(super) body: Vec<u8>,
-    pub(super) frames: Frames,
+pub(crate) struct Command {
+    pub(crate) channel: u16,
+    pub(crate) method: AMQPClass,
+    pub(crate) properties: BasicProperties,
+    pub(crate) body: Vec<u8>,
+    pub(crate) frames: Frames,
 }
 
 /// The bytes in which a command came.
 #[derive(Clone, Default)]
-pub(super) struct Frames {
-    pub(super) method: Vec<u8>,
-    pub(super) header: Vec<u8>,
-    pub(super) body: Vec<u8>,
+pub(crate) struct Frames {
+    pub(crate) method: Vec<u8>,
+    pub(crate) header: Vec<u8>,
+    pub(crate) body: Vec<u8>,
 }
 
 impl Reader {
     /// What these bytes complete. Every byte is in one item sooner or later, in the order of its channel.
-    pub(super) fn read(&mut self, bytes: &[u8]) -> Vec<Item> {
+    pub(crate) fn read(&mut self, bytes: &[u8]) -> Vec<Item> {
         let (mut input, mut items) = (mem::take(&mut self.input), Vec::new());
         input.extend_from_slice(bytes);
         let mut taken = 0;
@@ -102,7 +103,7 @@ impl Reader {
     }
 
     /// The methods that these bytes would complete, each with its channel.
-    pub(super) fn peek(&self, bytes: &[u8]) -> Vec<(u16, AMQPClass)> {
+    pub(crate) fn peek(&self, bytes: &[u8]) -> Vec<(u16, AMQPClass)> {
         let input = [&self.input, bytes].concat();
         let methods =
             whole_frames(&input).filter(|frame| !self.is_lost && frame.starts_with(&[FRAME_METHOD]));
@@ -115,7 +116,7 @@ impl Reader {
 }
 
 impl Item {
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Command(command) => out.extend(command.frames.concat()),
             Self::Other(bytes) => out.extend_from_slice(bytes),
@@ -134,6 +135,6 @@ fn whole_frames(mut input: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// `None` if the frame has a string that AMQP forbids.
-pub(super) fn encode(frame: &AMQPFrame) -> Option<Vec<u8>> {
+pub(crate) fn encode(frame: &AMQPFrame) -> Option<Vec<u8>> {
     Some(gen_frame(frame)(WriteContext::from(Vec::new())).ok()?.write)
 }

@@ -11,7 +11,7 @@ use bruit_wire::{
 };
 
 /// `None` unless the value is a string, a number or a boolean.
-pub(super) fn text(value: &AMQPValue) -> Option<String> {
+pub(crate) fn text(value: &AMQPValue) -> Option<String> {
     Some(match value {
         AMQPValue::Boolean(it) => it.to_string(),
         AMQPValue::ShortShortInt(it) => it.to_string(),
@@ -30,12 +30,12 @@ pub(super) fn text(value: &AMQPValue) -> Option<String> {
     })
 }
 
-pub(super) fn argument(table: &FieldTable, name: &str) -> Option<String> {
+pub(crate) fn argument(table: &FieldTable, name: &str) -> Option<String> {
     table.inner().get(name).and_then(text)
 }
 
 /// The headers with which a message is recorded. Policies read them, and so does the user's check.
-pub(super) fn headers(exchange: &str, routing_key: &str, properties: &BasicProperties) -> HeaderBlock {
+pub(crate) fn headers(exchange: &str, routing_key: &str, properties: &BasicProperties) -> HeaderBlock {
     let message_id = properties.message_id().as_ref().map_or("", |it| it.as_str());
     let mut block = HeaderBlock::default();
     for (name, value) in [(EXCHANGE, exchange), (ROUTING_KEY, routing_key), (MESSAGE_ID_HEADER, message_id)] {
