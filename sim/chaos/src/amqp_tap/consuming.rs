@@ -122,7 +122,12 @@ impl AmqpTap {
             None => ledger.identify_by_key(queue, Content { headers, body }, is_redelivered, now),
         };
         let id = identity.id;
-        ledger.delivered(queue, &MessageView { headers, ..identity.view(body) }, &self.party, now);
+        let mut message = MessageView { headers, ..identity.view(body) };
+        // A dead letter has not been waiting here since its body was published. No message is younger than its delivery.
+        if headers.get("x-first-death-queue").is_some() {
+            message.timestamp = i64::MAX;
+        }
+        ledger.delivered(queue, &message, &self.party, now);
         if self.is_of_program() {
             ledger.outside.note_delivery();
         }

@@ -378,6 +378,31 @@ async fn a_queue_of_dead_letters_needs_no_consumer_and_an_ordinary_one_does() {
 }
 
 #[tokio::test]
+async fn a_retry_through_a_dead_letter_exchange_is_neither_a_duplicate_publish_nor_a_long_wait() {
+    for is_letter in [true, false] {
+        let mut talk = Talk::new(&[]);
+        talk.consume("orders", false);
+        talk.offer("", "orders", with_id("a"), "order");
+        talk.deliver(false, with_id("a"), "order");
+        talk.tap.board.ledger.lock().began = Some(talk.tap.board.env.wall_ms() - 60_000);
+        let mut again = with_id("a");
+        if is_letter {
+            talk.ask(AMQPClass::Basic(Basic::Reject(basic::Reject { delivery_tag: 1, requeue: false })));
+            again = again.with_headers(table(&[("x-first-death-queue", "orders")]));
+        }
+        talk.deliver(false, again, "order");
+
+        let mut ledger = talk.tap.board.ledger.lock();
+        ledger.conduct.has_check = true;
+        let report = judge::report(&talk.tap.board.plan, 1, &ledger, 0, "");
+        assert_eq!(
+            (report.coverage().contains(&"tested: duplicate publish".to_owned()), report.longest_wait_ms > 0),
+            (!is_letter, !is_letter)
+        );
+    }
+}
+
+#[tokio::test]
 async fn bytes_that_are_not_understood_reach_the_program_all_the_same() {
     let mut talk = Talk::new(&[]);
     let delivery = talk.delivery(false, "", with_id("a"), "order");

@@ -36,7 +36,10 @@ const TRIALS: [Trial; 5] = [
     },
     Trial {
         name: "duplicate publish",
-        has_met: |job, _| job.iter().filter(|it| jobs::deliveries(it).next().is_some()).count() > 1,
+        // One that was discarded may have come back through a dead-letter exchange.
+        has_met: |job, _| {
+            job.iter().filter(|it| !it.is_discarded && jobs::deliveries(it).next().is_some()).count() > 1
+        },
         is_of_repeats: true,
         missed: "no message is known to have come under two ids",
     },
