@@ -10,6 +10,7 @@ use bruit_broker::Topic;
 use bruit_delivery::dead_letters::{dead_letter_channel, is_dead_letter_channel};
 use bruit_gossip::{Member, Name, View};
 use bruit_journal::admission::Refused;
+use bruit_policy::{AMQP_DEAD_LETTERS, Policies};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
@@ -116,7 +117,7 @@ pub(crate) fn scan(unused: &Unused, is_pushed: impl Fn(&Name) -> bool) -> usize 
             }
             let name = Name::channel(topic.clone(), channel);
             let Some(watched) = watched(core, &name) else { continue };
-            if logs.iter().any(|log| is_used_in(log, &name)) || is_pushed(&name) {
+            if logs.iter().any(|log| is_used_in(log, &name, &policies)) || is_pushed(&name) {
                 in_use.push(name.clone());
             }
             all.insert(name, watched);
@@ -148,12 +149,19 @@ fn limit(core: &Core, name: &Name) -> Option<Duration> {
 }
 
 /// Whether a channel has a use in this log of which no other node may know.
-fn is_used_in(log: &Topic, name: &Name) -> bool {
+fn is_used_in(log: &Topic, name: &Name, policies: &Policies) -> bool {
     let Some(channel) = name.channel.as_ref().and_then(|it| log.channel(it.as_str())) else { return false };
     let stats = channel.stats();
     // A worker's lease outlasts the node that has issued it.
     let is_leased = stats.in_flight_count > 0 && stats.relay_client_count == 0;
-    stats.client_count > 0 || is_leased || stats.paused || log.stats().paused
+    // A queue's dead-letter exchange goes with it, and nothing would move the letters then.
+    let has_letters_to_move = || {
+        policies.text(name.topic.as_str(), channel.name().as_str(), AMQP_DEAD_LETTERS).is_some()
+            && dead_letter_channel(&name.topic, channel.name())
+                .and_then(|dead| log.channel(dead.as_str()))
+                .is_some_and(|dead| dead.unfinished() > 0)
+    };
+    stats.client_count > 0 || is_leased || stats.paused || log.stats().paused || has_letters_to_move()
 }
 
 fn watched(core: &Core, name: &Name) -> Option<Watched> {
@@ -185,7 +193,7 @@ impl Consent {
             // The link may come from a node that the asker takes to be down.
             let is_linked =
                 log.channels_named(name.channel.as_ref()).iter().any(|it| it.stats().relay_client_count > 0);
-            is_linked || is_used_in(log, name)
+            is_linked || is_used_in(log, name, &core.broker.policies())
         });
 
         let is_closed =
