@@ -6,6 +6,7 @@
 //! One request reads a bounded part on each node. Its answer has a cursor, with which the client asks for the next part. Nodes keep
 //! nothing in between.
 
+mod ids;
 mod locations;
 mod search;
 mod story;

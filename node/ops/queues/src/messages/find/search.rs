@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Find,
+    ids::has_id,
     story::{Story, unwanted, with_channels},
 };
 use crate::{
@@ -22,8 +23,6 @@ use crate::{
 
 /// About how many bytes a node reads for one request.
 const READ_MAX: usize = 32 << 20;
-/// The header with the key that a message was published with.
-const KEY: &str = "idempotency-key";
 
 /// Where a node goes on.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -71,7 +70,7 @@ pub(super) async fn search(
 
     // A UUID may stand in a body, or be what SQS has called a message.
     let uuid = selection.contains.as_deref().and_then(SqsId::parse);
-    let key = selection.contains.as_deref().map(str::as_bytes);
+    let text = selection.contains.as_deref().map(str::as_bytes);
     let mut room = READ_MAX;
     for topic in parts.iter().filter(|topic| from.is_none_or(|from| name(topic) >= from.part)) {
         let below = from.filter(|from| from.part == name(topic)).map_or(u64::MAX, |from| from.below);
@@ -87,7 +86,7 @@ pub(super) async fn search(
         let is_also_meant = |sequence, message: &MessageView<'_>| {
             let is_named =
                 uuid.as_ref().is_some_and(|it| it.names(owner, topic.name().as_str(), sequence, message))
-                    || (key.is_some() && message.headers.get(KEY) == key);
+                    || text.is_some_and(|text| has_id(message.headers, text));
             (is_named && any_text.fits(message)) || alternative.as_ref().is_some_and(|it| it.fits(message))
         };
         let stored = topic.messages();
