@@ -63,6 +63,16 @@ fn other_protocols_share_the_queues() {
 }
 
 #[test]
+fn commands_show_tasks_by_their_ids_and_queues_by_their_names() {
+    python(&["amqp/views.py", "Names"], &[]);
+}
+
+#[test]
+fn only_dead_letters_that_stay_are_reported() {
+    long(&["amqp/views.py", "Letters"], &[]);
+}
+
+#[test]
 fn trust_logins_and_tls() {
     python(&["amqp/access.py", "Entrance"], &[Need::Namespaces, Need::Program("openssl")]);
 }

@@ -318,8 +318,12 @@ fn shown(messages: &[At<Message>], whole: bool) -> String {
 
 /// `content-type: text/plain, country: de`
 fn headers(message: &Message) -> String {
-    let all = [&message.headers, &message.headers_base64].into_iter().flatten().flatten();
-    Vec::from_iter(all.map(|(name, value)| format!("{name}: {value}"))).join(", ")
+    let mut all = Vec::from_iter([&message.headers, &message.headers_base64].into_iter().flatten().flatten());
+    // The table cuts the list, so what says which task of Celery it is comes first.
+    if all.iter().any(|(name, _)| name.starts_with("amqp.")) {
+        all.sort_by_key(|(name, _)| (!matches!(name.as_str(), "id" | "task"), name.starts_with("amqp.")));
+    }
+    Vec::from_iter(all.into_iter().map(|(name, value)| format!("{name}: {value}"))).join(", ")
 }
 
 pub(super) fn moment(nanoseconds: i128, format: &str) -> String {

@@ -8,6 +8,7 @@ use bruit_fetch::escaped;
 use bruit_policy::{KEYS, SQS_HOME, UNCLAIMED, UNUSED, is_route, plain_key};
 use bruit_queues::Losses;
 use bruit_rest::http::{HomeRow, PolicyRow};
+use bruit_watch::watch::labels::Labels;
 use bruit_wire::human::{counted, grouped};
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -280,8 +281,15 @@ async fn list(show: &ShowArgs, target: &str) -> anyhow::Result<ExitCode> {
     let mut policies = read(&document)?;
     policies.retain(|policy| !is_route(&policy.key));
     let home: Option<HomeRow> = http::read(&document["home"], "names the topic's home")?;
-    let table = if policies.is_empty() { "no policies\n".to_owned() } else { rendered(&policies) };
-    show.print(&document, |_| format!("{table}{}", home.as_ref().map(home_line).unwrap_or_default()))?;
+    let labels: Option<Labels> = http::read(&document["amqp_labels"], "names AMQP's queues")?;
+    // The wide table has the patterns as `bruit policy unset` takes them.
+    let table = |wide: bool| match policies.is_empty() {
+        true => "no policies\n".to_owned(),
+        false => rendered(&policies, labels.as_ref().filter(|_| !wide)),
+    };
+    show.print(&document, |wide| {
+        format!("{}{}", table(wide), home.as_ref().map(home_line).unwrap_or_default())
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -299,14 +307,17 @@ fn read(document: &Value) -> anyhow::Result<Vec<PolicyRow>> {
     http::read(&document["policies"], "shows its policies")
 }
 
-fn rendered(policies: &[PolicyRow]) -> String {
+fn rendered(policies: &[PolicyRow], labels: Option<&Labels>) -> String {
     let mut table = Table::new(&["POLICY", "VALUE", "FROM", "SET", "BY"]);
     for policy in policies {
         let covered = if policy.holds == Some(false) { " (covered)" } else { "" };
+        let (topic, channel) =
+            policy.pattern.split_at(policy.pattern.find('/').unwrap_or(policy.pattern.len()));
+        let topic = labels.and_then(|it| it.get(topic)).map_or(topic, String::as_str);
         table.row([
             policy.key.clone(),
             format!("{}{covered}", policy.value),
-            policy.pattern.clone(),
+            format!("{topic}{channel}"),
             policy.set_ms.map(local_time).unwrap_or_default(),
             policy.by.clone(),
         ]);

@@ -94,6 +94,8 @@ struct Row {
     why: String,
     /// Whether there are messages that reach no consumer.
     is_stuck: bool,
+    /// The age of the oldest and the number of the messages that wait for a consumer.
+    backlog: (Option<u64>, u64),
 }
 
 /// Show the topics of the mesh.
@@ -152,7 +154,7 @@ pub(crate) fn shown(queues: &Queues, of: Rows, order: Order, wide: bool) -> Stri
     };
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     if order == Order::Attention {
-        rows.sort_by_key(|row| Reverse((row.is_stuck, row.load.oldest_ms, row.load.depth)));
+        rows.sort_by_key(|row| Reverse((row.is_stuck, row.backlog)));
     }
     let mut text = match (rows.is_empty(), queues.missing.is_empty()) {
         (false, _) => table(of, &rows, wide),
@@ -210,7 +212,7 @@ impl Rows {
 impl Row {
     fn of_channel(topic: &TopicRow, channel: &ChannelRow) -> Self {
         let mut reasons = obstacles(topic, channel);
-        let is_stuck = channel.depth > 0 && !reasons.is_empty();
+        let is_stuck = has_waiting(channel) && !reasons.is_empty();
         reasons.extend(wait(topic, channel, &[Reason::Rate, Reason::Concurrency, Reason::OwnKey]));
         reasons.extend(channel.is_full.then(|| "full: refuses publishes".to_owned()));
         reasons.extend(channel.is_beyond_sorting.then(|| "too scattered to sort".to_owned()));
@@ -227,6 +229,7 @@ impl Row {
             rates: [channel.in_per_s.or(Some(topic.in_per_s)), Some(channel.out_per_s)],
             why: reasons.join(", "),
             is_stuck,
+            backlog: backlog([channel].into_iter()),
         }
     }
 
@@ -240,7 +243,7 @@ impl Row {
         let stuck: Vec<&ChannelRow> = topic
             .channels
             .iter()
-            .filter(|channel| channel.depth > 0 && !obstacles(topic, channel).is_empty())
+            .filter(|channel| has_waiting(channel) && !obstacles(topic, channel).is_empty())
             .collect();
         if let Some(worst) = stuck.iter().max_by_key(|channel| channel.depth) {
             let others = if stuck.len() > 1 { format!(" (+{})", stuck.len() - 1) } else { String::new() };
@@ -255,8 +258,20 @@ impl Row {
         );
         let load = sum(topic);
         let rates = [Some(topic.in_per_s), (!topic.channels.is_empty()).then_some(load.out_per_s)];
-        Self { name: topic.label().into_owned(), load, rates, why: reasons.join(", "), is_stuck }
+        let backlog = backlog(topic.channels.iter().chain([&topic.outside_channels()]));
+        Self { name: topic.label().into_owned(), load, rates, why: reasons.join(", "), is_stuck, backlog }
     }
+}
+
+/// See [`Row::backlog`].
+fn backlog<'a>(channels: impl Iterator<Item = &'a ChannelRow>) -> (Option<u64>, u64) {
+    let read = channels.filter(|channel| !channel.is_passage());
+    read.fold((None, 0), |(oldest_ms, depth), it| (oldest_ms.max(it.oldest_ms), depth + it.depth))
+}
+
+/// A dead letter that could not be moved waits as a deferred message.
+fn has_waiting(channel: &ChannelRow) -> bool {
+    channel.depth > 0 || (channel.deferred > 0 && is_dead_letter_channel(&channel.channel))
 }
 
 /// Sum up a topic and its channels, in all and for each node. A node's part is paused only if the topic is paused there.
@@ -286,7 +301,7 @@ fn trouble(channel: &ChannelRow) -> Option<String> {
 
 /// What keeps the messages of a channel from consumers.
 fn obstacles(topic: &TopicRow, channel: &ChannelRow) -> Vec<String> {
-    let nobody = channel.depth > 0 && channel.consumers == 0;
+    let nobody = has_waiting(channel) && channel.consumers == 0 && !channel.is_passage();
     // Nobody has to read dead letters.
     let nobody = nobody.then(|| {
         if is_dead_letter_channel(&channel.channel) { "dead letters" } else { "no consumer" }.to_owned()

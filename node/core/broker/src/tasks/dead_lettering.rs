@@ -13,6 +13,7 @@ use std::{io, sync::Arc, time::Duration};
 use bruit_delivery::dead_letters::{Cause, DeadLetters, dead_letter_channel};
 use bruit_env::exit::Exiting;
 use bruit_journal::{admission::Refused, ranges::RangeSet};
+use bruit_policy::AMQP_DEAD_LETTERS;
 use bruit_wire::nsq::MessageView;
 
 use crate::{
@@ -114,7 +115,10 @@ async fn dead_letter(
     let count = broker.dead_letters().finish_moved(channel, &dead_channel, &all).await?;
     let why: Vec<&str> = failed.keys().map(|cause| cause.name()).collect();
     let (topic, channel, why) = (topic.name(), channel.name(), why.join(", "));
-    if is_first {
+    if broker.policies().text(topic.as_str(), channel.as_str(), AMQP_DEAD_LETTERS).is_some() {
+        // That is how applications delay and retry. Letters that the exchange does not take become a finding.
+        tracing::debug!(%topic, %channel, count, why, "messages go to a dead-letter exchange");
+    } else if is_first {
         tracing::warn!(%topic, %channel, count, why, "messages are dead letters now: bruit peek {topic}/{name} shows them");
     } else {
         // A channel that fails fails again and again.

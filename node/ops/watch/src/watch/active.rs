@@ -21,6 +21,7 @@ use super::{
     Watch,
     charts::STEP_MS,
     pasts::{QUEUES_MAX, Sample},
+    queues::waiting_outside,
     report::{DeadLetters, Lapses},
     rows::{ChannelRow, TopicRow},
     team::Team,
@@ -73,7 +74,7 @@ impl Tally {
     /// Count a topic's messages, and add the size of each channel that has any to `sizes`.
     fn of(topic: &Topic, sizes: &mut Vec<u64>) -> Self {
         let outside = topic.stats().depth;
-        let mut tally = Self { waiting: outside, outside, ..Self::default() };
+        let mut tally = Self { waiting: waiting_outside(topic, outside), outside, ..Self::default() };
         for channel in topic.unfinished_channels() {
             let stats = channel.stats();
             let size = stats.depth + stats.in_flight_count + stats.deferred_count;
@@ -205,13 +206,13 @@ impl Watch {
         troubled
     }
 
-    /// The dead-letter queues of a topic.
+    /// The dead-letter queues of a topic, without those whose letters are on their way to an exchange.
     pub(super) fn dead_letters(&self, topic: &Topic) -> Vec<DeadLetters> {
         let all = topic.channels();
         let queues = all.iter().filter(|channel| channel.unfinished() > 0).filter_map(|channel| {
             let source = source_channel(channel.name(), all.iter().map(|channel| channel.name()))?;
             let figures = &self.channel_row(channel);
-            Some(DeadLetters {
+            (figures.unfinished() > figures.in_transit).then(|| DeadLetters {
                 channel: source.to_owned(),
                 topic: topic.name().to_string(),
                 held_in: figures.channel.clone(),

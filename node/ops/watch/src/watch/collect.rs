@@ -19,7 +19,6 @@ use super::{
     report::{Activity, HostFigures, LimitReached, NodeReport, ReportQuery},
     rows::{ChannelRow, ChannelScreen, ClientRow, TopicRow},
     rules::trouble,
-    seats,
     team::Team,
 };
 
@@ -300,8 +299,7 @@ impl Watch {
     }
 
     fn consumers(&self, topic: &str, channel: &Channel) -> Vec<ClientRow> {
-        let clients =
-            channel.clients().into_iter().filter(|client| !client.is_relay && !seats::is_shared(client));
+        let clients = self.direct_clients(channel);
         let of_amqp = Self::own_queue(channel).into_iter().flat_map(|queue| self.callers.seats.rows(&queue));
         clients.map(|client| self.client(&client, topic, channel.name().as_str())).chain(of_amqp).collect()
     }

@@ -32,6 +32,11 @@ impl Watch {
         }
     }
 
+    /// What to call a topic in a sentence.
+    pub(super) fn label(&self, topic: &str) -> String {
+        self.amqp_name(topic).map_or_else(|| topic.to_owned(), |name| label(topic, &name))
+    }
+
     /// The labels of some topics, or targets of routes.
     pub fn labels<'a>(&self, topics: impl Iterator<Item = &'a str>) -> Labels {
         let view = self.mesh.view();

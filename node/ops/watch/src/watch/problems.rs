@@ -67,7 +67,7 @@ impl Problems {
                 .into_iter()
                 .filter(|it| it.kind != "down" && !it.dismissible && it.condition != "buffers");
             BTreeMap::from_iter(
-                lasting.map(|finding| began(finding, &me, &host)).map(|event| (key(&event), event)),
+                lasting.map(|finding| began(watch, finding, &me, &host)).map(|event| (key(&event), event)),
             )
         };
         let (mut current, pending) = (events(findings), events(pending));
@@ -77,7 +77,7 @@ impl Problems {
             open.gone = (!lasts).then(|| open.gone.unwrap_or((Instant::now(), now_ms)));
             // A problem that comes and goes is one problem.
             let over = open.gone.filter(|(since, _)| since.elapsed() >= watch.config.alarms.settled);
-            over.map(|(_, at_ms)| watch.events.record(ended(&open.began, &host, at_ms))).is_none()
+            over.map(|(_, at_ms)| watch.events.record(ended(watch, &open.began, &host, at_ms))).is_none()
         });
         for (key, event) in current {
             // Many nodes may find the same about another one.
@@ -146,7 +146,12 @@ fn is_undecided(watch: &Watch, [kind, topic, channel, _]: &[String; 4]) -> bool 
     })
 }
 
-fn began(Finding { severity, kind, at, what, says, messages, .. }: Finding, me: &str, host: &str) -> Event {
+fn began(
+    watch: &Watch,
+    Finding { severity, kind, at, what, says, messages, .. }: Finding,
+    me: &str,
+    host: &str,
+) -> Event {
     let [screen, first, second] = [0, 1, 2].map(|part| at.get(part).cloned().unwrap_or_default());
     let level = if severity == Severity::Bad { Level::Error } else { Level::Warning };
     let name = if kind == AT_RISK { "copies_at_risk" } else { "finding_began" };
@@ -157,13 +162,21 @@ fn began(Finding { severity, kind, at, what, says, messages, .. }: Finding, me: 
     match screen.as_str() {
         "mesh" if first == me => event(what),
         "mesh" => Event { subject: first, ..event(what) },
-        _ => Event { topic: first, channel: second, ..event(format!("{} on {host}", what.replace(' ', ""))) },
+        _ => {
+            let queue = what.replace(' ', "");
+            let labelled = queue.strip_prefix(&first).map(|rest| watch.label(&first) + rest);
+            Event {
+                topic: first,
+                channel: second,
+                ..event(format!("{} on {host}", labelled.unwrap_or(queue)))
+            }
+        }
     }
 }
 
-fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
+fn ended(watch: &Watch, began: &Event, host: &str, at_ms: u64) -> Event {
     let [finding, topic, channel, subject] = key(began);
-    let queue = format!("{} on {host}", format!("{topic}/{channel}").trim_end_matches('/'));
+    let queue = format!("{} on {host}", format!("{}/{channel}", watch.label(&topic)).trim_end_matches('/'));
     let node = began.text.split(' ').next().filter(|_| !subject.is_empty()).unwrap_or(host);
     let what = match finding.as_str() {
         AT_RISK => format!("{node} no longer has messages at risk"),

@@ -7,9 +7,13 @@ use std::{
 };
 
 use bruit_broker::{Channel, Limit, Topic, millis};
-use bruit_delivery::dead_letters::is_dead_letter_channel;
+use bruit_delivery::{client::ClientStats, dead_letters::is_dead_letter_channel};
+use bruit_policy::AMQP_DEAD_LETTERS;
 use bruit_pull::Queue;
-use bruit_wire::amqp;
+use bruit_wire::{
+    amqp::{self, Kind},
+    auth::DEAD_SUFFIX,
+};
 
 use super::{
     Watch,
@@ -23,6 +27,8 @@ use super::{
 pub(super) const WINDOW: Duration = Duration::from_secs(300);
 /// Consumers that have failed nothing for this long have recovered.
 const RECOVERED: Duration = Duration::from_secs(60);
+/// A letter that is dead for longer is not just on its way to a dead-letter exchange, in ms.
+const TRANSIT_MAX: u64 = 10_000;
 /// Relative precision of the values in charts.
 const ROUGH: f64 = 0.01;
 
@@ -59,6 +65,13 @@ impl OwnRows {
     }
 }
 
+/// How many of the `depth` messages outside a topic's channels wait for one. An exchange keeps those that it has routed for a
+/// moment, in case a binding is on its way.
+pub(super) fn waiting_outside(topic: &Topic, depth: u64) -> u64 {
+    let is_exchange = depth > 0 && Kind::of(topic.name().as_str()) == Some(Kind::Exchange);
+    if is_exchange && topic.channels().is_empty() { 0 } else { depth }
+}
+
 impl Watch {
     /// The rows of all topics, or of `only` one.
     pub fn own_rows(&self, only: Option<&String>) -> OwnRows {
@@ -90,15 +103,15 @@ impl Watch {
     /// The row of a topic with `channels`. Counts are current; rates and ages are from the last measurement.
     pub fn row(&self, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
         let (stats, rate) = (topic.stats(), self.rates.lock().counts.rate(topic.number()));
-        let all = topic.channels();
+        let (all, depth) = (topic.channels(), waiting_outside(topic, stats.depth));
         TopicRow {
             topic: topic.name().to_string(),
             amqp_name: self.amqp_name(topic.name().as_str()),
             paused: stats.paused,
             copied: topic.is_replicated(),
-            depth: stats.depth,
-            oldest_ms: self.oldest_of(topic.number()).filter(|_| stats.depth > 0),
-            waiting: stats.depth + all.iter().map(|channel| channel.stats().depth).sum::<u64>(),
+            depth,
+            oldest_ms: self.oldest_of(topic.number()).filter(|_| depth > 0),
+            waiting: depth + all.iter().map(|channel| channel.stats().depth).sum::<u64>(),
             message_count: stats.message_count,
             message_bytes: stats.message_bytes,
             in_per_s: rate,
@@ -145,6 +158,15 @@ impl Watch {
                 (may_return && !self.inherited.lock().contains(&number)).then_some(millis(up))
             }
         };
+        let (consumers, dead_ms) =
+            (self.consumer_count(channel, stats.client_count), since.map(|since| self.age(since)));
+        // A letter that its exchange does not take is deferred.
+        let letters = stats.depth + stats.in_flight_count;
+        let is_in_transit = letters > 0
+            && stats.deferred_count == 0
+            && dead_ms <= Some(TRANSIT_MAX)
+            && source_of(channel).is_some_and(|source| self.has_exchange(channel, source));
+        let expires_to_exchange = self.expires_to_exchange(channel);
         let charts = self.charts.lock();
         let (finished_lately, failed_lately) = self.answered(&charts, &rates, number);
         ChannelRow {
@@ -154,10 +176,7 @@ impl Watch {
             deferred: stats.deferred_count,
             requeue_count: stats.requeue_count,
             timeout_count: stats.timeout_count,
-            consumers: Self::own_queue(channel).map_or(stats.client_count, |queue| {
-                let others = channel.clients().into_iter().filter(|it| !it.is_relay && !seats::is_shared(it));
-                others.count() as u64 + self.callers.attending(&queue)
-            }),
+            consumers,
             paused: stats.paused,
             room: stats.room,
             behind_keys: stats.behind_keys,
@@ -179,11 +198,48 @@ impl Watch {
             finished_lately,
             failed_lately,
             died: died.into_iter().map(|cause| cause.name().to_owned()).collect(),
-            dead_ms: since.map(|since| self.age(since)),
+            dead_ms,
+            in_transit: if is_in_transit { letters } else { 0 },
+            expires_to_exchange,
             detail: self.drops(channel),
             local: LocalChannel { stats, ..LocalChannel::default() },
             ..ChannelRow::default()
         }
+    }
+
+    /// How many consumers a channel with so many `clients` has here.
+    fn consumer_count(&self, channel: &Channel, clients: u64) -> u64 {
+        let of_amqp = Self::own_queue(channel).map(|queue| self.callers.attending(&queue));
+        if of_amqp.is_none() && (clients == 0 || source_of(channel).is_none()) {
+            return clients;
+        }
+        self.direct_clients(channel).count() as u64 + of_amqp.unwrap_or(0)
+    }
+
+    /// A channel's clients, without relays, and without those that the node runs for AMQP or to move dead letters.
+    pub(super) fn direct_clients(&self, channel: &Channel) -> impl Iterator<Item = ClientStats> {
+        let topic = channel.topic_key().name();
+        let has_mover = source_of(channel).is_some_and(|source| {
+            self.has_exchange(channel, source)
+                || self.broker.policies().dead_to(topic.as_str(), source).is_some()
+        });
+        // A mover pulls through the same client as workers.
+        let queue = || Queue { topic: topic.clone(), channel: channel.name().clone() };
+        let only_moves = has_mover && self.callers.rows(Some(queue())).is_empty();
+        let is_mover = move |client: &ClientStats| only_moves && client.remote_address.starts_with("pull:");
+        channel.clients().into_iter().filter(move |it| !it.is_relay && !seats::is_shared(it) && !is_mover(it))
+    }
+
+    /// Whether the channel with this `name`, in the topic of `beside`, is a queue with a dead-letter exchange.
+    fn has_exchange(&self, beside: &Channel, name: &str) -> bool {
+        let topic = beside.topic_key().name().as_str();
+        name == amqp::CHANNEL && self.broker.policies().text(topic, name, AMQP_DEAD_LETTERS).is_some()
+    }
+
+    fn expires_to_exchange(&self, channel: &Channel) -> bool {
+        let (topic, name) = (channel.topic_key().name().as_str(), channel.name().as_str());
+        self.has_exchange(channel, name)
+            && self.broker.policies().text(topic, name, "expire").is_some_and(|it| it.ends_with(" dead"))
     }
 
     /// The queue at which AMQP's consumers of a channel are listed. In a failover, only this node's own log has them.
@@ -253,4 +309,9 @@ impl Watch {
     fn age(&self, published: u64) -> u64 {
         self.now_ms().saturating_sub(published)
     }
+}
+
+/// The channel whose dead letters these are, unless its name had to be shortened.
+fn source_of(dead: &Channel) -> Option<&str> {
+    dead.name().as_str().strip_suffix(DEAD_SUFFIX)
 }

@@ -59,7 +59,7 @@ pub struct ChannelRow {
     pub deferred: u64,
     pub requeue_count: u64,
     pub timeout_count: u64,
-    /// Relays of other nodes are not counted.
+    /// Relays of other nodes are not counted, nor a node that moves dead letters.
     pub consumers: u64,
     pub paused: bool,
     /// The rate of new dead letters. Other channels receive at their topic's rate.
@@ -95,6 +95,12 @@ pub struct ChannelRow {
     /// How long the first of them has been dead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_ms: Option<u64>,
+    /// How many of them have only just died, and are on their way to a dead-letter exchange.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub in_transit: u64,
+    /// Whether it is a queue of AMQP whose messages expire into a dead-letter exchange.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub expires_to_exchange: bool,
     #[serde(deserialize_with = "known_trouble")]
     pub trouble: Option<Trouble>,
     /// Whether messages wait for those of an earlier home of the topic.
@@ -321,6 +327,11 @@ fn known_trouble<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Trouble>, 
     Ok(serde_json::from_value(Deserialize::deserialize(from)?).ok())
 }
 
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
 /// The sum of two numbers that are known.
 pub(super) fn sum(one: Option<f64>, other: Option<f64>) -> Option<f64> {
     Some(one? + other?)
@@ -426,6 +437,8 @@ impl ChannelRow {
         self.failed_lately += other.failed_lately;
         self.died.extend(other.died);
         self.dead_ms = self.dead_ms.max(other.dead_ms);
+        self.in_transit += other.in_transit;
+        self.expires_to_exchange |= other.expires_to_exchange;
         self.nodes.extend(other.nodes);
 
         let ChannelDetail { dropped_by, screen } = other.detail.unwrap_or_default();
@@ -497,6 +510,14 @@ impl ChannelRow {
 
     pub(crate) fn clients(&self) -> &[ClientRow] {
         self.screen().map_or(&[], |detail| &detail.clients)
+    }
+
+    /// Whether its messages only pass through to a dead-letter exchange, so that nobody has to read them. A queue that has
+    /// had consumers is no delay queue, and misses them.
+    pub const fn is_passage(&self) -> bool {
+        let is_delay_queue =
+            self.expires_to_exchange && self.consumers == 0 && (self.idle_ms.is_none() || self.is_young);
+        is_delay_queue || (self.in_transit > 0 && self.in_transit >= self.unfinished())
     }
 
     /// Messages that no consumer has finished.

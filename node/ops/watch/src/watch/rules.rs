@@ -42,8 +42,8 @@ impl TopicRow {
 }
 
 pub(super) fn trouble(alarms: &Alarms, row: &ChannelRow) -> Option<Trouble> {
-    // Dead letters are not expected to have a consumer.
-    if row.paused || is_dead_letter_channel(&row.channel) || row.unfinished() == 0 {
+    // Dead letters and delay queues are not expected to have a consumer.
+    if row.paused || is_dead_letter_channel(&row.channel) || row.is_passage() || row.unfinished() == 0 {
         return None;
     }
     // A node sums the broadcast channels that it has found sound.
@@ -106,6 +106,14 @@ mod tests {
         assert_eq!(unread(Some(MINUTE), 20), None, "its consumers are being restarted");
         let letters = ChannelRow { channel: "c.dead".into(), idle_ms: None, ..well() };
         assert_eq!(judged(&ChannelRow { oldest_ms: Some(20 * MINUTE), ..letters }), None);
+    }
+
+    #[test]
+    fn a_queue_that_expires_into_an_exchange_is_unread_only_if_it_has_lost_consumers() {
+        let row =
+            ChannelRow { expires_to_exchange: true, served_ms: None, oldest_ms: Some(20 * MINUTE), ..well() };
+        let judged = |idle_ms| judged(&ChannelRow { idle_ms, ..row.clone() });
+        assert_eq!([None, Some(6 * MINUTE)].map(judged), [None, Some(Trouble::Unread)]);
     }
 
     #[test]

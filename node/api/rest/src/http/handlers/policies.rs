@@ -12,6 +12,7 @@ use bruit_policy::{
     AMQP_DEAD_LETTERS, DEAD_TO, KEYS, Policies, Policy, QUOTA, Route, amqp, default_key, is_route, plain_key,
 };
 use bruit_queues::{Applied, Source, Viewer};
+use bruit_watch::watch::labels::Labels;
 use bruit_wire::{ChannelName, auth::Scope};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -51,6 +52,9 @@ struct Document {
     /// For a topic that was asked about without a channel: the sources of all routes that lead to it.
     #[serde(skip_serializing_if = "Option::is_none")]
     upstream: Option<BTreeSet<String>>,
+    /// What to call the topics in the patterns, if they are AMQP's.
+    #[serde(skip_serializing_if = "Labels::is_empty")]
+    amqp_labels: Labels,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -103,11 +107,15 @@ pub(crate) async fn list(call: Call) -> Answer {
     });
     let mut all: Vec<PolicyRow> = shared.chain(own).collect();
     let keys = KEYS.iter().map(|(key, says)| Key { key, says }).collect();
+    let labels = |rows: &[PolicyRow]| {
+        state.watch.labels(BTreeSet::from_iter(rows.iter().map(|it| topics_of(&it.pattern))).into_iter())
+    };
     let Some(topic) = query.text("topic") else {
         if let Some(team) = call.team() {
             all.retain(|policy| team.manages_part_of(topics_of(&policy.pattern)));
         }
-        return Ok(reply::json(&Document { policies: all, keys, home: None, upstream: None }));
+        let amqp_labels = labels(&all);
+        return Ok(reply::json(&Document { policies: all, keys, home: None, upstream: None, amqp_labels }));
     };
     let channel = query.text("channel");
     let in_force = Vec::from_iter(policies::of(&view, configured));
@@ -125,7 +133,8 @@ pub(crate) async fn list(call: Call) -> Answer {
         policies.extend(at.map(|at| PolicyRow { holds: Some(holds), ..all.swap_remove(at) }));
     }
     let home = home_of(&view, &state.broker.policies(), &topic);
-    Ok(reply::json(&Document { policies, keys, home, upstream }))
+    let amqp_labels = labels(&policies);
+    Ok(reply::json(&Document { policies, keys, home, upstream, amqp_labels }))
 }
 
 /// `GET /policies/losses?pattern=&key=&value=`: how many messages would go at once, on all nodes, if this policy were set, or

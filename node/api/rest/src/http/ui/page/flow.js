@@ -4,7 +4,7 @@ import { h } from './dom.js'
 import { count, counted, rate, rateSum } from './format.js'
 import { labelOf } from './live.js'
 import { BACKLOG_MIN, sumOf } from './map/model.js'
-import { isDead, isTopic, link, panel, topicLink } from './parts.js'
+import { isDead, isDelayQueue, isTopic, lettersIn, link, panel, topicLink } from './parts.js'
 
 /** Most boxes for hosts, for routes in each direction, and for channels. The largest are shown, and the others summed. */
 const [HOSTS_MAX, ROUTES_MAX, CHANNELS_MAX] = [4, 5, 8]
@@ -62,7 +62,9 @@ function whereWaiting({ places = [] }) {
   return others.length === 0 ? `at ${first.host}` : `${count(first.waiting)} at ${first.host}, the rest at ${others.length > 1 ? counted(others.length, 'host') : others[0].host}`
 }
 
-function consumerHosts({ places = [], consumers }, data) {
+function consumerHosts(channel, data) {
+  if (isDelayQueue(channel)) return h('p.faint', 'expires into an exchange')
+  const { places = [], consumers } = channel
   const hosts = largestFirst(places.filter((place) => place.consumers > 0), (place) => place.consumed_per_s ?? 0)
   const row = (title, all) =>
     h(
@@ -78,7 +80,7 @@ function consumerHosts({ places = [], consumers }, data) {
 function channelRows(topic, data) {
   const row = (channel) => {
     const title = link(['topics', topic.topic, channel.channel], channel.channel)
-    const look = channel.depth >= BACKLOG_MIN && 'warn'
+    const look = channel.depth >= BACKLOG_MIN && !isDelayQueue(channel) && 'warn'
     return h(
       'li',
       { key: channel.channel },
@@ -88,10 +90,12 @@ function channelRows(topic, data) {
     )
   }
   // A small backlog must not make the rows change places all the time.
-  const channels = largestFirst(topic.channels.filter((one) => !isDead(one) || one.depth > 0), (one) => (one.depth >= BACKLOG_MIN ? one.depth : 0))
+  const channels = largestFirst(topic.channels.filter((one) => !isDead(one) || lettersIn(one) > 0), (one) => (one.depth >= BACKLOG_MIN ? one.depth : 0))
   const rest = (all) => h('li', step(''), box(null, counted(all.length + topic.channel_count - topic.channels.length, 'more channel'), `${count(sumOf(all, (one) => one.depth))} waiting`))
   return capped(channels, CHANNELS_MAX, row, rest)
 }
+
+const isExchange = (topic) => /^amq\.(v\.[^.]+\.)?x\./.test(topic)
 
 export function flow(topic, data, routes) {
   const { into = [], from = [] } = directed(topic.topic, routes)
@@ -111,7 +115,7 @@ export function flow(topic, data, routes) {
       'div.flow',
       column('sources', 'Where messages come from', sources, 'No host has taken a message.'),
       box(`topic${topic.depth >= BACKLOG_MIN ? ' warn' : ''}`, labelOf(topic.topic), `${rateSum(data, topic.published_per_s)} published`, topic.paused && 'paused', topic.depth > 0 && backlog(topic.depth)),
-      column('targets', 'Where messages go', targets, 'There is no channel yet.'),
+      column('targets', 'Where messages go', targets, isExchange(topic.topic) ? 'Nothing is bound to it.' : 'There is no channel yet.'),
     ),
   )
 }

@@ -5,7 +5,7 @@ import { count, countSum, counted, dated, rateSum, span, trend } from '../format
 import { promoting, replaying, skipping } from '../history.js'
 import { aside, query } from '../live.js'
 import { brief, read } from '../messages.js'
-import { badge, button, choice, crumbs, drops, figures, findings, heading, isForWorkers, link, listing, may, panel, ranges, waitReason, wallButton, wire } from '../parts.js'
+import { badge, button, choice, crumbs, drops, figures, findings, heading, isDelayQueue, isForWorkers, lettersIn, link, listing, may, panel, ranges, waitReason, wallButton, wire } from '../parts.js'
 import { holding } from './policies.js'
 import { BROADCASTS, absent, topic as topicScreen } from './topic.js'
 
@@ -34,7 +34,7 @@ export const channel = {
         waitReason(channel),
         ...drops(channel),
         channel.is_beyond_sorting && badge('warn', 'Too scattered to sort'),
-        dead?.depth > 0 && link(['letters', topicName, name], badge('warn', `${count(dead.depth)} dead`)),
+        lettersIn(dead) > 0 && link(['letters', topicName, name], badge('warn', `${count(lettersIn(dead))} dead`)),
         ranges(state, set),
         wallButton([topicName, name]),
         button('Replay…', () => set({ dialog: replaying(tools, topicName, name) }), may(data)),
@@ -56,7 +56,7 @@ export const channel = {
         { name: 'In flight', value: countSum(data, channel.in_flight), note: `of ${count(ready)} asked for` },
         { name: 'Deferred', value: countSum(data, channel.deferred), note: 'until they are due' },
         { name: 'Requeued', value: countSum(data, channel.requeue_count), note: `${countSum(data, channel.timeout_count)} timed out` },
-        { name: 'Died', value: rateSum(data, channel.died_per_s), note: `${countSum(data, dead?.depth ?? 0)} dead letters`, alarm: channel.died_per_s > 0 && 'bad' },
+        { name: 'Died', value: rateSum(data, channel.died_per_s), note: `${countSum(data, lettersIn(dead))} dead letters`, alarm: channel.died_per_s > 0 && !isDelayQueue(channel) && 'bad' },
       ]),
       h(
         'div.columns',
@@ -65,7 +65,7 @@ export const channel = {
       ),
       channel.failures.length + channel.deaths.length > 0 && charted({ Retried: retried(channel), Died: channel.deaths }, data, state, set, 112),
       channel.requeue_count > 0 && unfinished > 0 && latestErrors(topicName, name, set),
-      (direct.length > 0 || workers.length === 0) && consumers(direct, data),
+      (direct.length > 0 || workers.length === 0) && consumers(direct, data, isDelayQueue(channel)),
       workers.length > 0 && workerList(workers, data),
       messages(topicName, name, state, set),
       holding(data, set, tools, topicName, name, channel.clients.some((client) => client.fails)),
@@ -164,13 +164,13 @@ function messages(topic, channel, { listed }, set) {
   })
 }
 
-const consumers = (clients, data) =>
+const consumers = (clients, data, isDelay) =>
   listing({
     title: 'Consumers',
     note: clients.length > 0 && `${count(clients.length)} on ${counted(new Set(clients.map((client) => client.node)).size, 'node')}`,
     id: (row) => `${row.node} ${row.address}`,
     rows: clients,
-    empty: 'No consumer is connected. Messages wait.',
+    empty: isDelay ? 'Messages wait until they expire, and then go to the dead-letter exchange.' : 'No consumer is connected. Messages wait.',
     columns: [
       { name: 'Consumer', cell: (row) => [h('b', { title: row.address }, row.id || row.address), verdict(row, clients)] },
       {

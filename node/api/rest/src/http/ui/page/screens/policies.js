@@ -1,9 +1,12 @@
 import { confirm, field, quoted } from '../confirm.js'
 import { h } from '../dom.js'
 import { bytes, count, counted } from '../format.js'
-import { aside, post, query } from '../live.js'
+import { aside, labelOf, post, query } from '../live.js'
 import { badge, button, facts, finder, heading, link, listing, may, mayAdminister, panel } from '../parts.js'
 import { routing } from './routes.js'
+
+/** A pattern with the full name of its queue or exchange. */
+const labelled = (pattern) => pattern.replace(/^[^/]+/, labelOf)
 
 /** What holds for which topics and channels. The nodes say which policies there are. */
 export const policies = {
@@ -30,7 +33,7 @@ export const policies = {
         rows: said?.policies.filter(({ key }) => !key.startsWith('route:')) ?? [],
         empty: refused ? refused.message : topic ? `No policy speaks of ${state.find}.` : said ? 'No policy is set. Every queue is as NSQ has it.' : '',
         columns: [
-          { name: 'Pattern', cell: (row) => h('b', row.pattern) },
+          { name: 'Pattern', cell: (row) => h('b', { title: row.pattern }, labelled(row.pattern)) },
           { name: 'Policy', cell: (row) => row.key },
           { name: 'Value', cell: (row) => [row.value, row.holds === false && badge('', 'Covered')] },
           { name: 'Set', small: true, cell: (row) => row.set_ms && h('time', new Date(row.set_ms).toLocaleString('en-GB')) },
@@ -98,7 +101,7 @@ export function holding(data, set, tools, topic, channel, fails) {
         button('Put aside what fails…', () => ask({ key: 'max-attempts', value: '5' }), may(data)),
       ),
     holds.length > 0
-      ? facts(holds.map((one) => [one.key, [one.value, h('span.faint', ` from ${one.pattern}`)]]))
+      ? facts(holds.map((one) => [one.key, [one.value, h('span.faint', ` from ${labelled(one.pattern)}`)]]))
       : !isStuck && h('p.empty', `No policy speaks of ${pattern}.`),
     said.home && h('p.note.foot', housed(said.home, data, channel)),
   )
