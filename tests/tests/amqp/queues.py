@@ -294,6 +294,16 @@ class Consuming(TwoNodes):
             self.assertFalse(exists(channel, queue))
             channel.call("basic.qos")
 
+    def test_a_channel_that_deletes_its_own_consumers_queue_hears_delete_ok_first(self):
+        heard, file = [], self.here.file
+        self.here.file = lambda method: (heard.append(method.name), file(method))
+        for count in range(1, 11):
+            queue = new_queue(self.here)
+            self.here.consume(queue)
+            self.here.call("queue.delete", queue=queue)
+            self.here.wait("it is cancelled", lambda: len(self.here.cancelled) == count)
+            self.assertEqual(heard[-2:], ["queue.delete-ok", "basic.cancel"])
+
     def test_an_exclusive_consumer_shares_its_queue_with_none_at_any_node(self):
         queue = new_queue(self.here)
         self.here.consume(queue, consumer="c", exclusive=True)

@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::{consuming::Consuming, deliveries::Deliveries, publishing::Publisher};
+use self::{consumer::Consumer, consuming::Consuming, deliveries::Deliveries, publishing::Publisher};
 use crate::{
     codec::{Code, Exception, Incoming, Publish, Result},
     server::Counted,
@@ -41,6 +41,8 @@ const TICK: Duration = Duration::from_secs(1);
 
 pub(crate) enum Command {
     Client(Incoming),
+    /// A consumer's queue has gone. The client hears that between two methods, and so after its own `delete-ok`.
+    Cancel(Arc<Consumer>),
     /// The node is about to close the connection. Deliver nothing more, confirm what was taken, and then drop this.
     Settle(mpsc::Sender<Infallible>),
 }
@@ -55,6 +57,8 @@ struct Channel {
     session: Arc<Session>,
     number: u16,
     commands: mpsc::UnboundedReceiver<Command>,
+    /// For its consumers. It does not keep the channel open.
+    own_commands: mpsc::WeakUnboundedSender<Command>,
     /// One that was looked at, and comes next.
     next: Option<Command>,
     publisher: Publisher,
@@ -104,6 +108,7 @@ impl Command {
                 let len = arguments(method).and_then(|it| serialized_len(gen_field_table(it)).ok());
                 METHOD_BYTES + TABLE_FACTOR * len.unwrap_or(0) as usize
             }
+            Self::Cancel(_) => 0,
             Self::Client(Incoming::Refused(_)) | Self::Settle(_) => METHOD_BYTES,
         }
     }
@@ -131,6 +136,7 @@ pub(crate) fn open(
         session: Arc::clone(session),
         number,
         commands: received,
+        own_commands: commands.downgrade(),
         next: None,
         publisher: Publisher::new(),
         deliveries: Arc::new(Deliveries::new(session, number, task)),
@@ -235,6 +241,7 @@ impl Channel {
                     self.publisher.is_ending = true;
                     self.settle_publishes().await?;
                 }
+                Event::Command(Command::Cancel(consumer)) => self.deliveries.cancel(&consumer),
                 Event::Tick => {
                     tick.as_mut().reset(Instant::now() + self.session.server.node().env.until_tick(TICK));
                     self.deliveries.review()?;

@@ -21,7 +21,7 @@ use crate::{
 /// Most messages in one pull. Consumers of a node take turns, and other nodes send no more than is asked for.
 const BATCH_MAX: usize = 1000;
 
-pub(super) struct Consumer {
+pub(crate) struct Consumer {
     pub(super) tag: ShortString,
     pub(super) source: Arc<Source>,
     pub(super) no_ack: bool,

@@ -145,7 +145,11 @@ impl Channel {
             consume.nowait,
             AMQPClass::Basic(AMQPMethod::ConsumeOk(basic::ConsumeOk { consumer_tag: tag })),
         );
-        server.node().env.spawn.spawn(Box::pin(consumer.run(Arc::clone(&self.deliveries), hold)));
+        server.node().env.spawn.spawn(Box::pin(consumer.run(
+            Arc::clone(&self.deliveries),
+            self.own_commands.clone(),
+            hold,
+        )));
         Ok(())
     }
 

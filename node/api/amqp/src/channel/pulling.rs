@@ -3,9 +3,10 @@
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use bruit_pull::{Hold, Leased, Pull, PullError, Via};
-use tokio::{select, time::sleep};
+use tokio::{select, sync::mpsc::WeakUnboundedSender, time::sleep};
 
 use super::{
+    Command,
     consumer::Consumer,
     deliveries::{Deliveries, Taker},
 };
@@ -18,7 +19,12 @@ const RETRY: Duration = Duration::from_millis(20);
 
 impl Consumer {
     /// Deliver until the consumer is stopped, or its queue has gone. The `hold` keeps that from expiring between two pulls.
-    pub(super) async fn run(self: Arc<Self>, deliveries: Arc<Deliveries>, mut hold: Option<Hold>) {
+    pub(super) async fn run(
+        self: Arc<Self>,
+        deliveries: Arc<Deliveries>,
+        channel: WeakUnboundedSender<Command>,
+        mut hold: Option<Hold>,
+    ) {
         let Session { server, outbox, .. } = &*deliveries.session;
         while !self.is_stopped() && !outbox.is_sealed() {
             if self.free() == 0 {
@@ -36,7 +42,8 @@ impl Consumer {
 
             // No pull may create the queue.
             if !self.source.exists(server, &server.node().mesh.view()) {
-                return deliveries.cancel(&self);
+                // A channel that has ended removes its consumers itself.
+                return drop(channel.upgrade().map(|it| it.send(Command::Cancel(Arc::clone(&self)))));
             }
             if hold.as_ref().is_none_or(Hold::has_ended) {
                 hold = server.node().pulls.subscribe_existing(&self.source.queue, Via::Amqp).ok();
