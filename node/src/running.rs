@@ -280,9 +280,8 @@ pub(crate) async fn start(
     let homes = Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);
     let deliveries = Deliveries::start(&config, &env, &broker, &mesh, &replication, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
-    let config = Arc::new(config);
-    let watch =
-        Watch::start(&env, &config, &broker, &mesh, &replication, &deliveries.pushes, exiting.clone());
+    let (config, pushes) = (Arc::new(config), &deliveries.pushes);
+    let watch = Watch::start(&env, &config, &broker, &mesh, &replication, pushes, exiting.clone());
     let figures = NodeParts {
         started: env.wall.now(),
         started_at: Instant::now(),
@@ -303,8 +302,7 @@ pub(crate) async fn start(
     let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
     let registry_address = registry.and_then(|tcp| serve_registry(&figures, tcp, lookup_port, &exiting));
     start_upkeep(&figures, acceptor.clone(), (&statsd_host, ports.http), &exiting);
-    let facts = server_facts(&figures, acceptor);
-    let state = HttpState::new(figures, lookups, ports);
+    let (facts, state) = (server_facts(&figures, acceptor), HttpState::new(figures, lookups, ports));
     let queues = Arc::clone(&state.as_ref().queues);
     queues.router.keep_always(options.keep_routed, queues.node().config.mesh.secret.is_some());
     let amqp = Amqp::start(&queues, facts.acceptor.clone(), &exiting);

@@ -39,7 +39,7 @@ use crate::{
     },
     board::{Board, Client},
     conduct::OUTSIDER,
-    ledger::{Id, Party},
+    ledger::Party,
     lost_ack::LostAck,
     tap::Tap,
 };

@@ -183,9 +183,11 @@ fn only_an_administrator_changes_what_amqp_has_declared() {
 }
 
 /// Just enough of an AMQP client to declare and consume, on channel 1.
+#[expect(clippy::disallowed_types, reason = "a client is outside of the node")]
 struct Amqp(TcpStream);
 
 impl Amqp {
+    #[expect(clippy::disallowed_types, reason = "the same")]
     fn connect(node: &Node) -> Self {
         let mut client = Self(TcpStream::connect(node.tcp_address()).unwrap());
         client.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();

@@ -94,17 +94,15 @@ impl Broker {
         } = bruit_journal::open(&journal, dir, env.clone()).await?;
         let numbering =
             if store.segments_with_bad_blocks().is_empty() { numbering } else { numbering.with_gap() };
-        let private =
-            Vec::from_iter(recovered.topics.extract_if(.., |topic| amqp::is_exclusive(&topic.state.name)));
-        recovered.topics.iter_mut().for_each(|topic| numbering.apply(topic));
         let mut secret = [0; 16];
         env.entropy.fill(&mut secret);
         let commits = Commits::new(recovered.control, copies, &limits);
-        // Their connections have ended with the last process.
-        for topic in private {
+        // The connections of exclusive queues have ended with the last process.
+        for topic in recovered.topics.extract_if(.., |topic| amqp::is_exclusive(&topic.state.name)) {
             let op = Op::TopicDeleted { end: 0 };
             commits.change(Change::new(topic.state.name, String::new(), op, commits.next_change()));
         }
+        recovered.topics.iter_mut().for_each(|topic| numbering.apply(topic));
         let shared = Arc::new(Shared {
             node,
             env: env.clone(),

@@ -121,7 +121,7 @@ impl Connection {
 
     /// Check the first four bytes, and return their number. `None` if they are incomplete or not a client's.
     fn open(&mut self, bytes: &[u8]) -> Option<usize> {
-        let magic = bytes.first_chunk().filter(|magic| self.other_protocol(*magic).is_none())?;
+        let magic = bytes.first_chunk().filter(|magic| self.other_protocol(magic).is_none())?;
         if *magic != MAGIC_V2 {
             self.fail(&ClientError::bad_protocol());
             return None;
