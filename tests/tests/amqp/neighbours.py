@@ -109,6 +109,41 @@ class Absences(AmqpCase):
         publisher.publish("", b"x", exchange="events")
         self.assertEqual([bodies(far.receive(got, 1)) for got in (shared, own)], [[b"x"]] * 2)
 
+    def test_an_exclusive_queue_gets_what_was_kept_for_it_and_ends_if_that_has_gone_with_a_crash(self):
+        nodes = self.mesh(3)
+        owner = self.channel(nodes[2])
+        queue = new_queue(owner, name="", exclusive=True)
+        got = owner.consume(queue)
+        kept = lambda node: [it for it in node.get("/policies")["policies"] if it["key"].startswith("amqp-kept")]
+
+        def publish_while_it_hangs():
+            publisher = self.channel(nodes[1])
+            nodes[2].send_signal(signal.SIGSTOP)
+            publisher.post(queue)
+            publisher.wait("it is confirmed", lambda: publisher.outcomes)
+            self.assertEqual(publisher.outcomes[0].name, "basic.ack")
+
+        def restart():
+            nodes[1].crash()
+            nodes[1] = nodes[1].again()
+            self.addCleanup(nodes[1].crash)
+            nodes[1].post(f"/mesh/join?peer={nodes[0].gossip}")
+
+        publish_while_it_hangs()
+        nodes[2].send_signal(signal.SIGCONT)
+        owner.receive(got, 1)
+        until("nothing is kept", lambda: not any(map(kept, nodes)))
+        restart()
+        wait_until_whole(nodes)
+        self.channel(nodes[1]).publish(queue, b"x")
+        owner.receive(got, 2)
+
+        publish_while_it_hangs()
+        restart()
+        nodes[2].send_signal(signal.SIGCONT)
+        self.assertEqual(owner.connection.end().code, 320)
+        until("nothing stays of it", lambda: not any(map(kept, nodes)))
+
     def test_a_binding_that_comes_and_goes_while_a_member_is_away_is_reported_and_no_other(self):
         stays, dies, _ = self.mesh(3)
         channel = self.channel(stays)

@@ -7,7 +7,7 @@ use bruit_broker::millis;
 use bruit_cluster::policies::Setting;
 use bruit_gossip::{MemberState, NodeId, View};
 use bruit_policy::{amqp::QUEUE, is_route, named_topic};
-use bruit_queues::Author;
+use bruit_queues::{Author, kept_between};
 use bruit_wire::{TopicName, WallMs, amqp};
 use tokio::time::sleep;
 
@@ -36,6 +36,7 @@ pub(crate) async fn run(server: Arc<Server>) {
             idle_at = Some(view);
             mesh.view_after(shown).await;
         } else {
+            server.queues.router.review_kept().await;
             unrouted = server.tend_own_routes(&view, &unrouted, &author).await;
             let is_chosen = view.chosen_for(AUTHOR, server.live_nodes().into_iter()) == Some(view.me());
             if is_chosen && mesh.members().has_settled() && !server.node().broker.is_unsure() {
@@ -48,7 +49,9 @@ pub(crate) async fn run(server: Arc<Server>) {
 }
 
 fn is_of_amqp(policy: &bruit_gossip::Policy) -> bool {
-    policy.key == QUEUE || (is_route(&policy.key) && amqp::Kind::of(&policy.pattern).is_some())
+    policy.key == QUEUE
+        || kept_between(policy).is_some()
+        || (is_route(&policy.key) && amqp::Kind::of(&policy.pattern).is_some())
 }
 
 /// The routes to exclusive queues, each with its node.

@@ -33,7 +33,6 @@ use bruit_access::places::Place;
 use bruit_env::{BoxFut, Conn, Ends, exit::Exiting};
 use bruit_layers::TlsAcceptor;
 use bruit_queues::Queues;
-use bruit_watch::events::event::{Event, Level};
 use tokio::time::{sleep, timeout};
 
 use self::server::Server;
@@ -73,16 +72,5 @@ impl Amqp {
             }
         };
         let _ = timeout(STOP_WAIT, closed).await;
-
-        for node in server.queues.router.unreached_nodes() {
-            let text = format!(
-                "this node stops with messages for the exclusive AMQP queues of node {node}, which it cannot reach. If those \
-                 still exist, they miss them"
-            );
-            tracing::warn!("{text}");
-            let event =
-                Event { subject: node.to_string(), ..Event::new("channel_gap", Level::Warning, text) };
-            server.node().watch.events.record(event);
-        }
     }
 }

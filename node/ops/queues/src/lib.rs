@@ -59,7 +59,7 @@ pub use self::{
     reader::{Among, Reader},
     router::{
         Accepted, HANDOVER_PATH, Link, Message, ORIGIN, OnGap, Pending, Pipeline, PublishCheck, PublishKind,
-        PublishRouter, PublishTerms, SizeLimit, stores,
+        PublishRouter, PublishTerms, SizeLimit, kept_between, stores,
     },
     sqs_id::SqsId,
     sqs_name::topic_of_sqs,

@@ -25,6 +25,7 @@
 mod check;
 mod exclusive;
 mod handover;
+mod kept;
 mod late;
 mod marks;
 mod owned;
@@ -57,6 +58,7 @@ pub use self::{
     check::{PublishCheck, SizeLimit},
     exclusive::{Link, OnGap},
     handover::HANDOVER_PATH,
+    kept::kept_between,
     marks::ORIGIN,
     pending::{Accepted, Pending},
     plan::stores,

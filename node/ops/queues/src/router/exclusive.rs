@@ -194,6 +194,12 @@ impl PublishRouter {
         received
     }
 
+    /// End all queues that are older than `age`.
+    pub(super) fn note_gaps(&self, age: Duration, why: &str) {
+        let targets = Vec::from_iter(self.links.0.lock().keys().cloned());
+        targets.iter().for_each(|target| self.note_gap(target, age, why));
+    }
+
     /// End the queues that may have wanted a message of a target, which was published `age` ago and is gone.
     pub(super) fn note_gap(&self, target: &TopicName, age: Duration, why: &str) {
         let view = self.mesh.view();

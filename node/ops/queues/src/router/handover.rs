@@ -2,7 +2,8 @@
 //!
 //! Each such node has an outbox, of which one request at a time is under way. A publisher waits for the response, but not for long:
 //! a node that is gone must not stop publishes to an exchange. Its messages stay in memory then, in case it was only cut off. If they
-//! become too many, the node is told which targets have missed some, and ends those queues.
+//! become too many, the node is told which targets have missed some, and ends those queues. It also learns if they [go with
+//! this node](super::kept).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -225,7 +226,7 @@ impl PublishRouter {
             };
             outbox.bytes += waiting.bytes();
             outbox.waiting.push_back(waiting);
-            if outbox.is_given_up || view.member(node).is_some_and(|it| !it.is_live()) {
+            if outbox.is_given_up || view.member(node).is_some_and(|it| it.state == MemberState::Left) {
                 outbox.give_up();
             }
             pending.handed.push(response);
@@ -234,7 +235,7 @@ impl PublishRouter {
 
     /// Work on a node's outbox until that is empty.
     async fn send_to(self: Arc<Self>, node: NodeId) {
-        let mut progress_at = Instant::now();
+        let (mut progress_at, mut is_noted) = (Instant::now(), false);
         while !self.broker.intake().has_exited() {
             let view = self.mesh.view();
             let member = view.member(node).map(|it| (it.peer, it.state, it.is_live()));
@@ -252,7 +253,14 @@ impl PublishRouter {
             let is_awaited = (is_live || !has_settled) && progress_at.elapsed() < PATIENCE;
             // A node that leaves in order has closed its connections.
             let is_gone = has_settled && matches!(member, None | Some((_, MemberState::Left, _)));
+            if !(has_progressed || is_awaited || is_gone || is_noted) {
+                self.note_kept(node, true).await;
+                is_noted = true;
+            }
             if self.tend(node, has_progressed || is_awaited, is_gone) {
+                if is_noted {
+                    self.note_kept(node, false).await;
+                }
                 return;
             }
             if !has_progressed {
@@ -299,19 +307,6 @@ impl PublishRouter {
             outbox.confirm(&request, response, &missed);
         }
         is_whole
-    }
-
-    /// The members that are cut off, and for whose exclusive queues this node still has confirmed messages in memory.
-    pub fn unreached_nodes(&self) -> Vec<NodeId> {
-        let (view, sending) = (self.mesh.view(), self.handovers.sending.lock());
-        let may_run = |node: &NodeId| view.member(*node).is_some_and(|it| it.state != MemberState::Left);
-        sending
-            .outboxes
-            .iter()
-            .filter(|(_, it)| it.is_given_up)
-            .map(|(node, _)| *node)
-            .filter(may_run)
-            .collect()
     }
 
     /// Store what another node has sent to [`HANDOVER_PATH`], and return the response. `None` if the request is malformed.
