@@ -316,7 +316,7 @@ class Real(Plans):
             run.stop()
 
     def test_the_address_of_the_map_follows_the_lines_that_scripts_read(self) -> None:
-        for flags, before in ([], "Ctrl-C ends the mesh"), (["--chaos=demo"], "NSQD_TCP_ADDRESS"):
+        for flags, before in ([], "Ctrl-C ends the mesh"), (["--chaos=demo"], "NSQD_TCP_ADDRESS.*\nAMQP_URL"):
             run = self.start(BRUIT, "dev", *flags)
             run.says(f"{before}.*\nThe map of the mesh is at ")
             run.stop()
