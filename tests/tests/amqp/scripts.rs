@@ -58,6 +58,11 @@ fn one_client_costs_no_message_and_no_other_client() {
 }
 
 #[test]
+fn large_limits_hold_and_the_node_goes_on() {
+    long(&["amqp/limits.py"], &[]);
+}
+
+#[test]
 fn other_protocols_share_the_queues() {
     python(&["amqp/protocols.py"], &[]);
 }

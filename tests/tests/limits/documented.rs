@@ -166,6 +166,23 @@ const TESTS: &[(&str, &str)] = &[
         "first receives, and used receipts of FIFO queues, that a node remembers",
         "node/api/sqs/src/recent.rs::the_oldest_entries_make_room",
     ),
+    ("a frame", "amqp::scripts::bad_input_ends"),
+    ("a message with its properties", "amqp::scripts::bad_input_ends"),
+    ("channels of a connection", "amqp::scripts::bad_input_ends"),
+    (
+        "channels of a node, its consumers, and the bindings of its exclusive queues",
+        "amqp::scripts::large_limits",
+    ),
+    ("exclusive queues of a node", "amqp::scripts::one_client_costs"),
+    ("a publish to an exclusive queue at another node", "amqp::scripts::one_client_costs"),
+    ("unacknowledged messages of a consumer", "amqp::scripts::large_limits"),
+    ("time to acknowledge", "amqp::scripts::queues_are_declared"),
+    ("unconfirmed publishes of a channel", "amqp::scripts::large_limits"),
+    ("a full disk or [quota](quotas.md)", "amqp::scripts::a_full_disk_or_quota"),
+    (
+        "messages that wait for the exclusive queues of one other node",
+        "node/ops/queues/src/router/handover.rs::what_does_not_fit",
+    ),
     (
         "nodes whose messages a node keeps copies of",
         "node/mesh/replication/control/src/tests/owners.rs::a_server_too_many",
