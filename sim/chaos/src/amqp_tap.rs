@@ -21,12 +21,11 @@ use std::{
     time::Duration,
 };
 
-use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection};
+use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection, exchange, queue};
 use bruit_wire::amqp::{CHANNEL, DEFAULT_VHOST, Kind};
 
 use self::{
     consuming::{Consumer, Held},
-    declaring::Asked,
     publishing::Unconfirmed,
     repeat::Login,
 };
@@ -35,7 +34,7 @@ use crate::{
         Shared,
         frames::{self, Command, Item, Reader},
         tables,
-        topology::{self, Topology},
+        topology::{self, Binding, Topology},
     },
     board::{Board, Client},
     conduct::OUTSIDER,
@@ -73,6 +72,30 @@ struct Channel {
     published: Option<u64>,
     /// By that number.
     unconfirmed: BTreeMap<u64, Unconfirmed>,
+}
+
+/// A method whose reply matters.
+enum Asked {
+    Queue {
+        declare: queue::Declare,
+        sent: u64,
+    },
+    Exchange(exchange::Declare),
+    Bind {
+        exchange: String,
+        binding: Binding,
+    },
+    /// The position of a purge or a deletion in the ledger, unless its queue is temporary.
+    Removal(Option<usize>),
+    /// These have no consumer if their queue is temporary.
+    Consume {
+        consumer: Option<Consumer>,
+        sent: u64,
+    },
+    Get {
+        consumer: Option<Consumer>,
+        sent: u64,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use amq_protocol::{
 };
 use bruit_wire::nsq::{Content, MessageView};
 
-use super::{AmqpTap, declaring::Asked, frames::Command, repeat, tables, take_tagged};
+use super::{AmqpTap, Asked, frames::Command, repeat, tables, take_tagged};
 use crate::{
     ledger::{Id, Setback, fingerprint},
     operations::Subscription,

@@ -10,37 +10,12 @@ use http::StatusCode;
 use serde_json::Value;
 
 use super::{
-    AmqpTap, Reply,
-    consuming::Consumer,
+    AmqpTap, Asked, Reply,
     frames::Command,
     tables::argument,
     topology::{Binding, Target},
 };
 use crate::operations::{Operation, Verb};
-
-/// A method whose reply matters.
-pub(super) enum Asked {
-    Queue {
-        declare: queue::Declare,
-        sent: u64,
-    },
-    Exchange(exchange::Declare),
-    Bind {
-        exchange: String,
-        binding: Binding,
-    },
-    /// The position of a purge or a deletion in the ledger, unless its queue is temporary.
-    Removal(Option<usize>),
-    /// These have no consumer if their queue is temporary.
-    Consume {
-        consumer: Option<Consumer>,
-        sent: u64,
-    },
-    Get {
-        consumer: Option<Consumer>,
-        sent: u64,
-    },
-}
 
 impl AmqpTap {
     pub(super) fn ask(&mut self, number: u16, asked: Asked, nowait: bool) {
