@@ -194,7 +194,7 @@ fn replies_that_make_no_sense_let_nobody_in() {
     }
     server.answer(json(r#"{"ttl":60,"identity":"known","authorizations":[]}"#));
     refused(&node, command("AUTH", b"secret"), "E_UNAUTHORIZED AUTH no authorizations found");
-    assert!(node.log().contains("authorisation server"), "{}", node.log());
+    wait::wait_for_log(&node, "authorisation server");
 }
 
 #[test]

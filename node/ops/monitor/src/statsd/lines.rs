@@ -120,11 +120,11 @@ mod tests {
 
     fn row() -> TopicRow {
         let latency = |quantiles| Some(Latency { count: 1, quantiles });
-        let stats =
-            ChannelStats { message_count: 5, requeue_count: 1, client_count: 2, ..ChannelStats::default() };
+        let stats = ChannelStats { message_count: 5, requeue_count: 1, ..ChannelStats::default() };
         let local =
             LocalChannel { stats, latency: latency(vec![(1.0, 7), (0.99, 6)]), ..LocalChannel::default() };
-        let channels = vec![ChannelRow { channel: "c".to_owned(), local, ..ChannelRow::default() }];
+        let channels =
+            vec![ChannelRow { channel: "c".to_owned(), consumers: 2, local, ..ChannelRow::default() }];
         let stats = TopicStats { message_count: 10, message_bytes: 100, ..TopicStats::default() };
         let local = LocalTopic { stats, durability: "fsync", latency: latency(vec![(0.5, 9)]) };
         TopicRow { topic: "a.b".to_owned(), depth: 3, channels, local, ..TopicRow::default() }
