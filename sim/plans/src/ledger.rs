@@ -1,6 +1,7 @@
 //! The record of a run: what clients published, received and finished, and what happened to the nodes. Times are
 //! milliseconds since the plan began. Pure.
 
+mod amqp_use;
 mod nameless;
 
 use std::{
@@ -14,6 +15,7 @@ use bruit_wire::nsq::MessageView;
 use http::HeaderMap;
 use serde::Serialize;
 
+use self::amqp_use::AmqpUse;
 pub use self::nameless::Identity;
 use self::nameless::Nameless;
 pub(crate) use self::nameless::is_made_up;
@@ -21,7 +23,6 @@ pub use crate::attempts::fingerprint;
 pub use crate::id::Id;
 use crate::{
     aliases::Aliases,
-    amqp_use::AmqpUse,
     attempts::Attempts,
     buffered::Buffered,
     conduct::{Conduct, OUTSIDER},

@@ -5,7 +5,6 @@
 //! all that into a [`report`], with a timeline ([`story`]) for notable messages, and [`render`] writes it out.
 
 mod aliases;
-pub mod amqp_use;
 pub mod attempts;
 pub mod audit;
 pub mod bit_rate;

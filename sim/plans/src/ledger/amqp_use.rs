@@ -4,10 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_wire::amqp::{self, Kind};
 
-use crate::{
-    ledger::{Backlog, Ledger},
-    plan::{Plan, topic_of},
-};
+use super::{Backlog, Ledger};
+use crate::plan::{Plan, topic_of};
 
 /// Queues are named as `topic/channel`.
 #[derive(Default)]
