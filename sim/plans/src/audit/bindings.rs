@@ -161,11 +161,22 @@ impl Judged<'_> {
 
     /// Whether the binding was removed before faults let the node of the publish hear of it.
     fn is_unbound_unheard(&self, bind: &Operation, publish: &Confirmed) -> bool {
-        let unheard = publish.answered..=self.schedule.ledger.heard_by(bind);
+        let Self { schedule, .. } = *self;
         let around = bind.sent.saturating_sub(REJOIN_MS)..=bind.over();
+        let heard = if schedule.is_stranger(publish.node, publish.answered) {
+            // It hears of all bindings when it joins, however old they are.
+            schedule.ledger.heard_by(&Operation {
+                sent: publish.sent,
+                answered: Some(publish.answered),
+                ..Operation::default()
+            })
+        } else if schedule.any(&around, |fault| hinders(fault, [publish.node, bind.node])) {
+            schedule.ledger.heard_by(bind)
+        } else {
+            return false;
+        };
         publish.node != bind.node
-            && self.schedule.any(&around, |fault| hinders(fault, [publish.node, bind.node]))
-            && self.queue.unbinds.iter().any(|it| unheard.contains(&it.sent))
+            && self.queue.unbinds.iter().any(|it| (publish.answered..=heard).contains(&it.sent))
     }
 
     /// A node that closed connections at will would owe exclusive queues nothing.

@@ -68,6 +68,9 @@ fn an_unbind_excuses_earlier_publishes_only_at_a_node_that_never_heard_of_the_bi
     assert!(passes(CUT, between(40, 70)));
     assert!(!passes(CUT, between(10, 70)) && !passes(CUT, between(40, 101)));
     assert!(!passes("'30s partition n3 for 60s'", between(40, 70)));
+
+    let added_apart = format!("'50s add n1', {CUT}");
+    assert!(passes(&added_apart, between(10, 70)) && !passes(&added_apart, between(10, 101)));
 }
 
 #[test]
