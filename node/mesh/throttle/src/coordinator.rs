@@ -29,6 +29,7 @@ use tokio::{
 use crate::{
     ledger::{HANDOVER, Ledger, ParticipantId, is_slow},
     messages::{Demand, FRAME_MAX, Grant, HEARTBEAT, Hello, SILENCE},
+    roll_call::RollCall,
 };
 
 /// How long a new ledger waits for somebody to serve the messages of an owner that has gone, in ms. A replica needs up to 7 s.
@@ -59,6 +60,8 @@ enum Event {
 /// A keeper, as its ledger knows it.
 struct Link {
     grants: mpsc::Sender<Grant>,
+    /// The node that it comes from, which may only pass it on, and the owner of its messages.
+    nodes: [NodeId; 2],
     /// The limits at its node.
     throttle: Option<Throttle>,
 }
@@ -127,7 +130,7 @@ impl Coordinator {
     pub(crate) async fn open(self: &Arc<Self>, node: NodeId) -> io::Result<Framed> {
         if node == self.mesh.node_id() {
             let (ours, theirs) = Framed::pair();
-            self.serve(theirs);
+            self.serve(node, theirs);
             return Ok(ours);
         }
         let peer = self.mesh.view().member(node).ok_or(io::ErrorKind::NotFound)?.peer;
@@ -191,17 +194,41 @@ impl Coordinator {
         })
     }
 
+    /// Keep the permits of jobs that nobody has reported until a roll call has found none, or has taken too long. It goes on from
+    /// one step to the next in `roll`, with the time at which it began.
+    fn await_reports(
+        &self,
+        (topic, channel): &Queue,
+        ledger: &mut Ledger,
+        links: &BTreeMap<ParticipantId, Link>,
+        roll: &mut Option<(RollCall, NodeMs)>,
+    ) {
+        if !ledger.may_lack_reports() {
+            return *roll = None;
+        }
+        let now = self.now();
+        let (call, began) = roll.get_or_insert_with(|| {
+            let (call, asking) = RollCall::begin(&self.mesh, topic, channel);
+            self.spawn(asking);
+            (call, now)
+        });
+        let has_reported = |node| links.values().any(|link| link.nodes.contains(&node));
+        if now.since(*began) < TAKEOVER && !call.is_complete(has_reported) {
+            ledger.await_reports(now);
+        }
+    }
+
     /// Serve a keeper.
-    pub(crate) fn serve(self: &Arc<Self>, mut link: Framed) {
+    pub(crate) fn serve(self: &Arc<Self>, from: NodeId, mut link: Framed) {
         let coordinator = Arc::clone(self);
         self.spawn(async move {
-            if let Err(error) = coordinator.talk(&mut link).await {
+            if let Err(error) = coordinator.talk(from, &mut link).await {
                 tracing::debug!("the link of a throttled channel has ended: {error}");
             }
         });
     }
 
-    async fn talk(self: &Arc<Self>, link: &mut Framed) -> io::Result<()> {
+    async fn talk(self: &Arc<Self>, from: NodeId, link: &mut Framed) -> io::Result<()> {
         let mut hello: Hello = timeout(SILENCE, link.input.message()).await??;
         if let Some(coordinator) = hello.forward_to.take() {
             return self.forward(link, &hello, coordinator).await;
@@ -212,7 +239,8 @@ impl Coordinator {
         let (participant, (grants, mut granted)) =
             (self.next_participant.fetch_add(1, Relaxed), mpsc::channel(QUEUED_MAX));
         let ledger = self.ledger((topic, channel), throttle);
-        let join = Event::Join { participant, owner, demand, link: Link { grants, throttle } };
+        let join =
+            Event::Join { participant, owner, demand, link: Link { grants, nodes: [from, owner], throttle } };
         ledger.send(join).await.map_err(io::Error::other)?;
 
         let talking = async {
@@ -289,6 +317,7 @@ impl Coordinator {
         // After a start, the mesh's word of the last delivery may still be on its way until the ledger opens.
         let mut recalls = is_slow(ledger.throttle());
         let (mut links, mut checked, mut chosen) = (BTreeMap::new(), None, None);
+        let mut roll = None;
         loop {
             // Without keepers there is only the bucket to fill.
             let pause =
@@ -306,6 +335,8 @@ impl Coordinator {
                     Event::Leave(participant) => {
                         links.remove(&participant);
                         ledger.leave(now, participant);
+                        // Its jobs may be at another node now.
+                        roll = None;
                     }
                 }
             }
@@ -326,6 +357,7 @@ impl Coordinator {
             if ledger.is_unsure(now) && self.awaits_owner(queue) {
                 ledger.stay_unsure(now);
             }
+            self.await_reports(queue, &mut ledger, &links, &mut roll);
             if recalls && ledger.is_open(now) {
                 recalls = false;
                 if let Some(ago) = self.mesh.notes().since_delivery(&queue.0, &queue.1) {

@@ -54,6 +54,8 @@ pub(crate) struct Ledger {
     throttle: Throttle,
     /// Nothing is granted before this time. Participants may hold shares from another coordinator, and have yet to report them.
     opens: NodeMs,
+    /// Whether it is still in a handover. That ends with its first step after it `opens`.
+    is_in_handover: bool,
     bucket: Bucket,
     participants: BTreeMap<ParticipantId, Participant>,
     /// The permits of participants that have vanished, by owner, each with when they are free.
@@ -112,6 +114,7 @@ impl Ledger {
         Self {
             throttle,
             opens,
+            is_in_handover: now < opens,
             bucket: Bucket {
                 content: throttle.rate.map_or(0, Bucket::first_content),
                 filled: now.max(opens),
@@ -202,6 +205,20 @@ impl Ledger {
         self.lingering.values_mut().for_each(|(_, until)| *until = (*until).max(now.plus(HANDOVER)));
     }
 
+    /// Whether its next step may free the permits of jobs that no participant has reported.
+    pub(crate) fn may_lack_reports(&self) -> bool {
+        self.throttle.concurrency.is_some() && (self.is_in_handover || !self.lingering.is_empty())
+    }
+
+    /// Keep those permits for a moment longer.
+    pub(crate) fn await_reports(&mut self, now: NodeMs) {
+        let soon = now.plus(HANDOVER / 4);
+        if self.is_in_handover {
+            self.opens = self.opens.max(soon);
+        }
+        self.lingering.values_mut().for_each(|(_, until)| *until = (*until).max(soon));
+    }
+
     /// Whether a new ledger would grant no more than this one.
     pub(crate) fn is_blank(&self) -> bool {
         let is_full =
@@ -213,6 +230,7 @@ impl Ledger {
     pub(crate) fn step(&mut self, now: NodeMs) -> Vec<(ParticipantId, Grant)> {
         self.lingering.retain(|_, (_, until)| *until > now);
         let is_open = self.is_open(now);
+        self.is_in_handover = !is_open;
         let tokens = self.throttle.rate.filter(|_| is_open).map(|rate| self.hand_out_tokens(now, rate));
         let permits =
             self.throttle.concurrency.filter(|_| is_open).map(|limit| self.move_permits(now, limit));

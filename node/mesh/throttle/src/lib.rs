@@ -14,12 +14,13 @@
 //! costs nothing. Nothing is stored or gossiped but the last delivery under a [slow](ledger::is_slow) rate.
 //!
 //! **Invariants:** a permit is granted again only once its last holder has said that it is free, or has been silent for longer than
-//! it may use it. A keeper without a coordinator has no share. Two coordinators, as in a partition, each grant the full limits.
+//! it may use it. After a change, none is granted before a [`roll_call`] has found every running job. A keeper without a coordinator has no share. Two coordinators, as in a partition, each grant the full limits.
 
 mod coordinator;
 mod keeper;
 mod ledger;
 mod messages;
+mod roll_call;
 mod route;
 
 use std::sync::Arc;
@@ -39,9 +40,9 @@ pub fn start(env: &Env, broker: &Arc<Broker>, mesh: &MeshHandle, exit: &Exiting)
     let serving = Arc::downgrade(&coordinator);
     mesh.transport().serve_bulk(
         Purpose::Throttle,
-        Arc::new(move |_, stream| {
+        Arc::new(move |from, stream| {
             if let Some(coordinator) = serving.upgrade() {
-                coordinator.serve(Framed::over(stream, FRAME_MAX));
+                coordinator.serve(from, Framed::over(stream, FRAME_MAX));
             }
         }),
     );
