@@ -15,7 +15,7 @@ use bruit_wire::nsq::MessageView;
 use http::HeaderMap;
 use serde::Serialize;
 
-use self::amqp_use::AmqpUse;
+pub use self::amqp_use::AmqpUse;
 pub use self::nameless::Identity;
 use self::nameless::Nameless;
 pub(crate) use self::nameless::is_made_up;
