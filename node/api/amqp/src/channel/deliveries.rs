@@ -14,7 +14,10 @@ use amq_protocol::{
 use bruit_delivery::queue::leases::Outcome;
 use bruit_gossip::NodeId;
 use bruit_pull::{Answer, Leased, Queue, Receipt, Via};
-use bruit_wire::nsq::MessageView;
+use bruit_wire::{
+    amqp::{CHANNEL, is_exclusive},
+    nsq::MessageView,
+};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -327,12 +330,11 @@ impl Deliveries {
     }
 
     fn act(&self, source: &Arc<Source>, receipts: &[Receipt], verdict: Verdict) {
-        let (server, node) = (&self.session.server, self.session.server.node());
-        // Its messages have gone with it, and a next queue of that name must not be touched.
-        if !source.exists(server, &node.mesh.view()) {
-            return;
-        }
-        let policies = node.broker.policies();
+        // A queue that was deleted and made again keeps its later messages at a node that hears of both late. So even a consumer that
+        // was cancelled has to answer. A receipt fits no other delivery.
+        let node = self.session.server.node();
+        let (policies, topic) = (node.broker.policies(), source.queue.topic.as_str());
+        let may_be_elsewhere = || !is_exclusive(topic) && node.mesh.view().knows_channel(topic, CHANNEL);
         let outcome = |receipt| source.outcome(verdict, receipt, &policies);
         for alike in receipts.chunk_by(|one, next| one.owner == next.owner && one.attempts == next.attempts) {
             let (first, outcome) = (alike[0], outcome(&alike[0]));
@@ -340,7 +342,7 @@ impl Deliveries {
             if first.owner != node.mesh.node_id() {
                 self.state.lock().unconfirmed.insert((source.queue.clone(), first.owner), first);
             }
-            if !left.is_empty() {
+            if !left.is_empty() && may_be_elsewhere() {
                 self.search(source, left, outcome);
             }
         }
