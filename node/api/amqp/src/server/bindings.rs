@@ -10,8 +10,13 @@ use bruit_policy::{Policy, Route, When, amqp::Binding, is_route};
 use bruit_queues::Author;
 use bruit_watch::events::event::{Event, Level};
 use bruit_wire::{TopicName, WallMs};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
-use super::Server;
+use super::{
+    Server,
+    peers::{Doubtful, Question},
+};
 use crate::{
     arguments::Settings,
     codec::{Code, Result},
@@ -22,6 +27,9 @@ use crate::{
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
 /// How long a node may be cut off before it counts as down.
 const NOTICED_WITHIN: Duration = Duration::from_secs(30);
+/// How long an unbind waits for nodes that catch up, and how often it asks them.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(10);
+const LOOK: Duration = Duration::from_millis(100);
 /// How long a binding waits for an auto-delete exchange that was about to go.
 const RESTORED_WITHIN: Duration = Duration::from_secs(2);
 
@@ -33,6 +41,22 @@ pub(crate) struct Wanted {
     pub(crate) identity: String,
     pub(crate) has_alternate: bool,
     is_auto_delete: bool,
+}
+
+/// Whether a node may have messages that the binding with this pattern and key is owed.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct IsBehind(String, String);
+
+impl Question for IsBehind {
+    type Answer = bool;
+    const PATH: &str = "/amqp/is-behind";
+
+    async fn answer(&self, server: &Server) -> bool {
+        let (Self(pattern, key), mesh) = (self, &server.node().mesh);
+        let has_messages = server.node().broker.topic(pattern).is_some();
+        has_messages
+            && (mesh.view().policy(pattern, key).is_none() || mesh.policies().is_late_route(pattern, key))
+    }
 }
 
 impl Wanted {
@@ -155,11 +179,25 @@ impl Server {
         let Ok(route) = wanted.route(target) else { return Ok(()) };
         let view = self.node().mesh.view();
         let Some(known) = view.policy(&route.pattern, &route.key) else { return Ok(()) };
+        self.outlast_late_routes(&route).await;
         let did = format!("unbound the {name} from the {}", wanted.source);
         self.change_policies(&wanted.source.topic, &[unset(known)], &did, author).await?;
         self.report_unheard(known, &did);
         self.delete_unbound(vec![wanted.source.topic.clone()], author).await;
         Ok(())
+    }
+
+    /// Wait for the nodes that have just come back, and have yet to route their messages by a binding. Once it is gone, they cannot.
+    async fn outlast_late_routes(&self, route: &Policy) {
+        let (question, until) =
+            (IsBehind(route.pattern.clone(), route.key.clone()), Instant::now() + CAUGHT_UP_WITHIN);
+        while self.ask(&self.live_nodes(), &question, Doubtful::Skip).await.said.into_values().any(|it| it)
+            && Instant::now() < until
+            // Another client may have been quicker.
+            && self.node().mesh.view().policy(&route.pattern, &route.key).is_some()
+        {
+            sleep(LOOK).await;
+        }
     }
 
     /// A node that has been cut off since before a binding was made will hear only that it is gone, and route nothing for it.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::{
     Server,
+    bindings::IsBehind,
     census::Count,
     claims::{Claim, Release},
     interests::IsLinked,
@@ -33,6 +34,7 @@ pub(crate) fn answer_calls(server: &Arc<Server>) {
                 Count::PATH => answer::<Count>(&server, &body).await,
                 Claim::PATH => answer::<Claim>(&server, &body).await,
                 Release::PATH => answer::<Release>(&server, &body).await,
+                IsBehind::PATH => answer::<IsBehind>(&server, &body).await,
                 IsLinked::PATH => answer::<IsLinked>(&server, &body).await,
                 Started::PATH => answer::<Started>(&server, &body).await,
                 _ => None,

@@ -76,6 +76,12 @@ impl MeshPolicies<'_> {
         !self.mesh.changes.route_changes.lock().all().is_empty()
     }
 
+    /// The same for the route with this pattern and key.
+    pub fn is_late_route(&self, pattern: &str, key: &str) -> bool {
+        let list = self.mesh.changes.route_changes.lock();
+        list.all().iter().any(|it| it.owed_from.is_some() && it.pattern == pattern && it.key == key)
+    }
+
     /// What can be made up for now. `configured` are the policies in this node's settings.
     pub fn late_routes(&self, configured: &[Policy]) -> Option<LateRoutes> {
         late_routes::due(&self.mesh.changes, configured)
