@@ -69,6 +69,23 @@ class Restarts(AmqpCase):
         consumer.close()
         self.assertEqual(bodies(self.channel(nodes[2]).take_all(queue)), [b"3"])
 
+    def test_after_such_a_restart_it_keeps_them_for_long_unless_its_own_node_crashes(self):
+        nodes = self.mesh(4)
+        stays, dies, publisher = self.channel(nodes[0]), self.channel(nodes[3]), self.channel(nodes[1])
+        kept, freed = new_queue(publisher), new_queue(publisher)
+        for queue, consumer in [(kept, stays), (freed, dies)]:
+            publisher.publish(queue, b"x")
+            consumer.receive(consumer.consume(queue), 1)
+        nodes[1].wait_for_copies()
+        self.assertEqual(nodes[1].stop(), 0)
+        self.start_again(nodes, 1)
+        nodes[3].crash()
+
+        got = [stays.consume(queue) for queue in (kept, freed)]
+        until("the crashed node's message comes again", lambda: (stays.connection.idle(1), got[1])[1], timeout=300)
+        stays.connection.idle(3)
+        self.assertEqual(got[0], [])
+
     def test_a_lost_node_does_not_stop_an_exchange_to_which_its_exclusive_queue_was_bound(self):
         stays, dies, _ = self.mesh(3)
         publisher = self.channel(stays)

@@ -39,6 +39,8 @@ pub struct Client {
     pub msg_timeout: AtomicU32,
     /// Whether workers answer for its messages with receipts, which any node takes.
     pub gives_receipts: AtomicBool,
+    /// The most ms that are left of a delivery when it is detached from the client.
+    pub detached_max: AtomicU32,
     waiter: Waiter,
     /// The state that `/stats` shows: 0 init, 3 subscribed, 4 closing.
     pub state: AtomicU8,
@@ -152,6 +154,7 @@ impl Client {
             ready: AtomicU64::new(0),
             msg_timeout: AtomicU32::new(0),
             gives_receipts: AtomicBool::new(false),
+            detached_max: AtomicU32::new(u32::MAX),
             waiter: Waiter::default(),
             state: AtomicU8::new(0),
             message_count: AtomicU64::new(0),

@@ -1,8 +1,12 @@
 //! What one owner's link has brought: messages that wait for a consumer, and messages that consumers hold. Pure.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::atomic::Ordering::Relaxed,
+};
 
 use bruit_delivery::{
+    client::Client,
     queue::{Output, delivery::Want, flight::Flight, unanswered::Suspects},
     window::{NotYours, Slot},
 };
@@ -308,21 +312,26 @@ impl Inbound {
         self.flight.window.extract(0, u64::MAX, |slot| slot.client == client);
     }
 
-    /// Have the owner keep the deliveries for which `wanted` holds without this link, and return them. Each gets `extra` ms on
-    /// top of what is left of it.
+    /// Have the owner keep the deliveries for which `wanted` holds without this link, and return them. `lasts` turns the ms
+    /// that are left of one into those that the owner is to wait.
     pub(super) fn detach(
         &mut self,
         now: NodeMs,
-        extra: u32,
+        lasts: impl Fn(u32) -> u32,
         wanted: impl FnMut(&Slot) -> bool,
     ) -> Vec<(u64, Slot)> {
         let detached = self.flight.window.extract(0, u64::MAX, wanted);
         for (sequence, slot) in &detached {
-            let left =
-                u32::try_from(NodeMs(slot.deadline()).since(now)).unwrap_or(u32::MAX).saturating_add(extra);
+            let left = lasts(u32::try_from(NodeMs(slot.deadline()).since(now)).unwrap_or(u32::MAX));
             self.put(Ask::Detach { sequence: *sequence, left });
         }
         detached
+    }
+
+    /// The same for all deliveries of a consumer that gives receipts. Return how many they are.
+    pub(super) fn detach_from(&mut self, now: NodeMs, client: &Client) -> u64 {
+        let most = client.detached_max.load(Relaxed);
+        self.detach(now, |left| left.min(most), |slot| slot.client == client.id).len() as u64
     }
 
     /// The state of the next link, in which consumers still have these deliveries.

@@ -297,7 +297,9 @@ impl Subscription {
     /// Take all deliveries from the client, and leave them in flight at the nodes that serve their messages.
     pub fn detach(&self) {
         let now = self.now();
-        let left = |slot: Slot| u32::try_from(NodeMs(slot.deadline()).since(now)).unwrap_or(u32::MAX);
+        let most = self.client.detached_max.load(Ordering::Relaxed);
+        let left =
+            |slot: Slot| u32::try_from(NodeMs(slot.deadline()).since(now)).unwrap_or(u32::MAX).min(most);
         let own =
             self.channel.deliveries(&self.client).into_iter().map(|(sequence, slot)| (sequence, left(slot)));
         self.channel.detach(&self.client, &Vec::from_iter(own));

@@ -57,6 +57,9 @@ const AMQP_IDLE_MAX: Duration = Duration::from_millis(500);
 pub const AMQP_TIMEOUT: u32 = 1_800_000;
 /// Its lease is this much longer, so that the node closes its AMQP channel before another consumer gets the message.
 pub const AMQP_MARGIN: u32 = 5_000;
+/// How long its lease lasts once that is detached, as when the message's owner restarts, unless it is extended. No link then tells
+/// the owner if the consumer's node dies.
+pub const AMQP_DETACHED: u32 = 90_000;
 
 /// A channel of a topic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
@@ -290,6 +293,9 @@ impl Pulls {
         let lease = if via == Via::Amqp { AMQP_TIMEOUT + AMQP_MARGIN } else { self.usual_lease };
         client.msg_timeout.store(lease, Relaxed);
         client.gives_receipts.store(true, Relaxed);
+        if via == Via::Amqp {
+            client.detached_max.store(AMQP_DETACHED, Relaxed);
+        }
         let reach = if amqp::is_exclusive(queue.topic.as_str()) { Reach::ThisNode } else { Reach::Mesh };
         let subscribed = self.relays.resume(&client, (&queue.topic, &queue.channel), reach, bookmark);
         let (subscription, created) = subscribed.map_err(|why| {

@@ -13,7 +13,7 @@ use amq_protocol::{
 };
 use bruit_delivery::queue::leases::Outcome;
 use bruit_gossip::NodeId;
-use bruit_pull::{Answer, Leased, Queue, Receipt, Via};
+use bruit_pull::{AMQP_DETACHED, Answer, Leased, Queue, Receipt, Via};
 use bruit_wire::{
     amqp::{CHANNEL, is_exclusive},
     nsq::MessageView,
@@ -40,6 +40,8 @@ use crate::{
 
 /// How long a connection that ends has to write the messages that need no ack.
 const LAST_WRITE: Duration = Duration::from_secs(1);
+/// How often detached leases are extended. Several tries fit into one lease.
+const RENEWAL: Duration = Duration::from_secs(20);
 /// How long a method waits for answers that have to look for the node with their message.
 const FLUSH_WAIT: Duration = Duration::from_secs(2);
 /// How often such an answer is sent. Each time, it waits for a replica to take over.
@@ -62,6 +64,7 @@ struct State {
     unacked: BTreeMap<u64, Unacked>,
     /// No deadline among them is earlier.
     earliest: Option<Instant>,
+    renewed_at: Option<Instant>,
     consumers: BTreeMap<String, Arc<Consumer>>,
     is_stopped: bool,
     /// For each link that has carried answers since the last flush, one of those.
@@ -162,6 +165,10 @@ impl Deliveries {
         self.consumers().iter().filter(|it| !it.source.exists(server, &view)).for_each(|it| self.cancel(it));
 
         let mut state = self.state.lock();
+        if *state.renewed_at.get_or_insert(now) + RENEWAL <= now {
+            state.renewed_at = Some(now);
+            self.renew(&state);
+        }
         if state.earliest.is_none_or(|earliest| now < earliest) {
             return Ok(());
         }
@@ -174,6 +181,18 @@ impl Deliveries {
             self.channel, source.timeout, source.name
         );
         Err(Code::PreconditionFailed.because(why))
+    }
+
+    /// Extend the leases that the client still has, and that have left their link.
+    fn renew(&self, state: &State) {
+        let pulls = &self.session.server.node().pulls;
+        let detached = Vec::from_iter(
+            state.unacked.values().filter(|it| !pulls.holds(&it.source.queue, Via::Amqp, &it.receipt)),
+        );
+        for alike in detached.chunk_by(|one, next| one.source.queue == next.source.queue) {
+            let (source, receipts) = (&alike[0].source, alike.iter().map(|it| it.receipt).collect());
+            self.search(source, receipts, Outcome::Extend { lease: AMQP_DETACHED.min(source.lease()) });
+        }
     }
 
     /// Find out what it takes to say whether these messages may have been delivered before.

@@ -103,9 +103,8 @@ impl Feed {
     pub(crate) fn detach(&self, now: NodeMs, client: &Client) {
         let mut state = self.state.lock();
         let links = state.links.values_mut();
-        let detached: usize =
-            links.map(|link| link.inbound.detach(now, 0, |slot| slot.client == client.id).len()).sum();
-        state.lose(&BTreeMap::from([(client.id, detached as u64)]));
+        let detached = links.map(|link| link.inbound.detach_from(now, client)).sum();
+        state.lose(&BTreeMap::from([(client.id, detached)]));
         state.balance();
     }
 
@@ -126,11 +125,11 @@ impl Feed {
 
         let mut lost = BTreeMap::new();
         for client in state.consumers.iter().filter(|client| client.gives_receipts.load(Relaxed)) {
-            lost.insert(client.id, link.inbound.detach(now, 0, |slot| slot.client == client.id).len() as u64);
+            lost.insert(client.id, link.inbound.detach_from(now, client));
         }
         if parks && link.inbound.in_flight() > 0 {
             // This node goes on watching their time, so the server's timer runs behind, as always.
-            let deliveries = link.inbound.detach(now, GRACE, |_| true);
+            let deliveries = link.inbound.detach(now, |left| left.saturating_add(GRACE), |_| true);
             let parked =
                 Parked { far_end: link.far_end, inbound: link.inbound.successor(&deliveries), since: now };
             state.parked.insert(owner, parked);
