@@ -279,8 +279,12 @@ impl Ledger {
     /// When the process that took a subscription has ended, if it has.
     pub(crate) fn next_stop(&self, plan: &Plan, subscription: &Subscription) -> Option<u64> {
         let (node, _) = plan.nodes.get(subscription.node)?;
-        let stops = self.outages.iter().filter(|it| it.node == *node).map(|it| it.from_ms);
-        stops.filter(|stop| *stop >= subscription.sent).min()
+        // A node goes on serving while it stops.
+        let is_over = |it: &Outage| {
+            it.from_ms < subscription.sent && it.until_ms.is_some_and(|back| back <= subscription.answered)
+        };
+        let outages = self.outages.iter().filter(|it| it.node == *node && !is_over(it));
+        outages.map(|it| it.from_ms.max(subscription.sent)).min()
     }
 
     /// When all nodes can have heard of a request: at its answer in a whole mesh, or else once the faults have let them.

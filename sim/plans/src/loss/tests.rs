@@ -176,7 +176,7 @@ fn a_deletion_lasts_until_the_answer_to_a_later_creation_even_beyond_a_partition
 }
 
 /// When the messages were sent that are lost, if n2 has taken a subscription after a deletion and then `stops`.
-fn lost_after_subscription(faults: &str, missing: &[usize], stops: Option<u64>) -> Vec<u64> {
+fn lost_after_subscription(faults: &str, missing: &[usize], stops: Option<std::ops::Range<u64>>) -> Vec<u64> {
     let mut scene = Scene::new(faults);
     let subscribe = |scene: &mut Scene, node, sent| {
         scene.ledger.subscribed(&scene.plan, BILLING, Subscription { node, sent, answered: sent + 10 });
@@ -184,12 +184,12 @@ fn lost_after_subscription(faults: &str, missing: &[usize], stops: Option<u64>) 
     subscribe(&mut scene, 2, 0);
     ask(&mut scene, Verb::Delete, BILLING, 100).missing = missing.to_vec();
     [(2, 105), (1, 200), (2, 300)].into_iter().for_each(|(node, sent)| subscribe(&mut scene, node, sent));
-    scene.ledger.outages.extend(stops.map(|from_ms| Outage {
+    scene.ledger.outages.extend(stops.map(|away| Outage {
         node: "n2".to_owned(),
         kind: Kind::Kill,
-        from_ms,
+        from_ms: away.start,
         failover_ms: None,
-        until_ms: None,
+        until_ms: Some(away.end),
     }));
     publish_at(&mut scene, &[150, 250, 311]);
     lost_times(&mut scene, BILLING)
@@ -198,11 +198,25 @@ fn lost_after_subscription(faults: &str, missing: &[usize], stops: Option<u64>) 
 #[test]
 fn a_subscription_makes_a_channel_again_unless_its_node_stops_before_the_deletion_reaches_it() {
     let parted = "faults = '0s partition n2 for 30s'";
-    assert_eq!(lost_after_subscription(parted, &[1], Some(40_000)), [311]);
+    assert_eq!(lost_after_subscription(parted, &[1], Some(40_000..50_000)), [311]);
+    assert_eq!(lost_after_subscription(parted, &[1], Some(50..50_000)), [311], "it was stopping already");
 
     assert_eq!(lost_after_subscription(parted, &[1], None), [250, 311]);
-    assert_eq!(lost_after_subscription(parted, &[1], Some(40_001)), [250, 311], "it has heard by then");
-    assert_eq!(lost_after_subscription(parted, &[], Some(1000)), [250, 311], "the answer has not named it");
+    assert_eq!(
+        lost_after_subscription(parted, &[1], Some(40_001..50_000)),
+        [250, 311],
+        "it has heard by then"
+    );
+    assert_eq!(
+        lost_after_subscription(parted, &[1], Some(50..150)),
+        [250, 311],
+        "that was an earlier process"
+    );
+    assert_eq!(
+        lost_after_subscription(parted, &[], Some(1000..50_000)),
+        [250, 311],
+        "the answer has not named it"
+    );
 }
 
 #[test]
