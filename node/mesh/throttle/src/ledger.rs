@@ -141,7 +141,10 @@ impl Ledger {
 
     /// Add a participant with its first demand. It answers for what an earlier participant of its owner has left in flight.
     pub(crate) fn join(&mut self, now: NodeMs, id: ParticipantId, owner: NodeId, demand: Demand) {
-        self.lingering.remove(&owner);
+        // A failover may ask before it has taken the leases over.
+        if let Some((permits, until)) = self.lingering.remove(&owner).filter(|it| it.0 > demand.in_flight) {
+            self.lingering.insert(owner, (permits - demand.in_flight, until.min(now.plus(HANDOVER / 2))));
+        }
         self.participants.insert(id, Participant { owner, ..Participant::default() });
         self.hear(now, id, demand);
     }

@@ -131,6 +131,21 @@ fn what_is_in_flight_elsewhere_counts_until_it_is_answered_or_its_participant_is
 }
 
 #[test]
+fn a_successor_has_a_moment_to_report_what_it_takes_over() {
+    let mut ledger = Ledger::new(Throttle { rate: None, concurrency: Some(3) }, NodeMs::ZERO, NodeMs::ZERO);
+    let running = |in_flight| Demand { in_flight, permits: in_flight, ..Demand::default() };
+    ledger.join(NodeMs::ZERO, 2, NodeId::new(2), running(2));
+    ledger.leave(NodeMs::ZERO, 2);
+    ledger.join(NodeMs::ZERO, 3, NodeId::new(2), running(1));
+    ledger.join(NodeMs::ZERO, 1, NodeId::new(1), Demand { permits: 9, ..Demand::default() });
+    let permits = [HANDOVER / 2 - 1, HANDOVER / 2].map(|now| {
+        ledger.step(NodeMs(now));
+        ledger.participants[&1].told.permits
+    });
+    assert_eq!(permits, [1, 2]);
+}
+
+#[test]
 fn a_participant_gets_only_what_those_with_more_urgent_messages_leave() {
     let mut ledger = Ledger::new(Throttle { rate: None, concurrency: Some(5) }, NodeMs::ZERO, NodeMs::ZERO);
     for (participant, priority, urgent) in [(1, 0, 9), (2, 7, 3), (3, 0, 9), (4, -1, 9)] {
