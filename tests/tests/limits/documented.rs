@@ -205,7 +205,7 @@ const TESTS: &[(&str, &str)] = &[
     ),
     (
         "pauses, policies, past changes and the last week's retirements that the mesh remembers for absent nodes",
-        "gossip/src/catalogue/notes.rs::a_flood_drops_the_same_notes",
+        "gossip/src/catalogue/notes/tests.rs::a_flood_drops_the_same_notes",
     ),
     ("`--broadcast-address`", "node/settings/src/check.rs::what_is_told_to_others"),
     ("nodes to join", "node/mesh/cluster/src/membership/seeds.rs::a_node_too_many_is_joined"),
