@@ -121,7 +121,8 @@ class Fleet(Case):
             self.hosts.remove(host)
 
         def found() -> set[str]:
-            kept = self.on(permanent[2], "bruit peek broken/billing.dead -n 100; bruit peek reminders/billing -n 100")
+            # The response is partial until a replica has taken over from the host that has just crashed.
+            kept = self.on(permanent[2], "for queue in broken/billing.dead reminders/billing; do bruit peek $queue -n 100 || [ $? = 4 ]; done")
             return set(re.findall(r"[wsd]-[\d.]+-\d+", consumer.log() + kept))
 
         until("no message is missing", lambda: found() == published, every=1)
