@@ -338,16 +338,19 @@ impl PublishRouter {
         self.check_room(&parts, messages, Admit::Owed)?;
         self.take_steps(&parts, messages, Admit::Owed, InLine::default()).await?;
         // Waiting keeps a long backlog out of memory. An exclusive queue that is full just misses them.
-        let (mut handed, age) = (Pending::default(), self.broker.clock().timestamp().saturating_sub(latest));
-        self.hand_over(
-            for_nodes,
-            (messages, Duration::from_nanos(age.max(0).unsigned_abs())),
-            None,
-            &mut handed,
-        );
+        let mut handed = Pending::default();
+        self.hand_over(for_nodes, (messages, self.least_age(latest)), None, &mut handed);
         let _ = handed.durable(&self.broker).await;
 
         Ok((parts.iter().map(|part| part.indexes.len()).sum(), routed))
+    }
+
+    /// How old a message with this timestamp is at least, however the wall clock has been set since.
+    fn least_age(&self, timestamp: i64) -> Duration {
+        let clock = self.broker.clock();
+        clock.notice_steps();
+        let by_wall = (clock.timestamp().saturating_sub(timestamp).max(0) / 1_000_000).unsigned_abs();
+        Duration::from_millis(by_wall.saturating_sub(clock.set_forward_within(by_wall)).min(clock.now()))
     }
 
     /// Route the publishes in memory that came up to the timestamp `missed_until`, and forget those that are old.
