@@ -17,9 +17,9 @@ from .servers import QUEUE, Bruit, Server, report_of
 
 METHOD, HEADER, BODY = 1, 2, 3
 # The ids of a method's class and of itself. Its response has the next number.
-START_OK, TUNE_OK, OPEN, CLOSE, OPEN_CHANNEL, DECLARE, QOS, CONSUME, PUBLISH, DELIVER, ACK, CONFIRM = (
+START_OK, TUNE_OK, OPEN, OPEN_CHANNEL, DECLARE, QOS, CONSUME, CANCEL, PUBLISH, DELIVER, ACK, CONFIRM = (
     struct.pack(">HH", *ids)
-    for ids in [(10, 11), (10, 31), (10, 40), (10, 50), (20, 10), (50, 10), (60, 10), (60, 20), (60, 40), (60, 60), (60, 80), (85, 10)]
+    for ids in [(10, 11), (10, 31), (10, 40), (20, 10), (50, 10), (60, 10), (60, 20), (60, 30), (60, 40), (60, 60), (60, 80), (85, 10)]
 )
 PASSIVE, DURABLE = b"\1", b"\2"
 
@@ -87,6 +87,7 @@ class Amqp(Server):
     protocol = "amqp"
     # Those of the queue.
     arguments: dict[str, str]
+    consumer: Channel | None = None
 
     def create(self, topic: str, channel: str) -> None:
         with Channel(self.publish_at) as client:
@@ -111,18 +112,18 @@ class Amqp(Server):
 
     def consume(self, count: int, in_flight: int) -> Any:
         before, after = frame(ACK + bytes(9))[:11], b"\0\xce"
-        with Channel(self.consume_at) as client:
-            client.call(QOS + struct.pack(">IHB", 0, in_flight, 0))
-            began, done = time.monotonic(), 0
-            client.socket.sendall(frame(CONSUME + b"\0\0" + short(QUEUE) + short("c") + b"\0" + table({})))
-            while done < count:
-                acks = [before + method[6:14] + after for method in client.methods() if method.startswith(DELIVER)]
-                client.socket.sendall(b"".join(acks))
-                done += len(acks)
-            report = report_of(count, began)
-            # The server has read all acks once it agrees.
-            client.call(CLOSE + struct.pack(">HBHH", 200, 0, 0, 0), channel=0)
-            return report
+        # It stays open, since RabbitMQ drops the acks that a quorum queue has yet to apply when their connection closes.
+        client = self.consumer = self.consumer or Channel(self.consume_at)
+        client.call(QOS + struct.pack(">IHB", 0, in_flight, 0))
+        began, done = time.monotonic(), 0
+        client.socket.sendall(frame(CONSUME + b"\0\0" + short(QUEUE) + short("c") + b"\0" + table({})))
+        while done < count:
+            acks = [before + method[6:14] + after for method in client.methods() if method.startswith(DELIVER)]
+            client.socket.sendall(b"".join(acks))
+            done += len(acks)
+        report = report_of(count, began)
+        client.call(CANCEL + short("c") + b"\0")
+        return report
 
     def backlog(self, topic: str) -> int:
         with Channel(self.publish_at) as client:
