@@ -4,7 +4,7 @@ import { h } from './dom.js'
 import { count, counted, rate, rateSum } from './format.js'
 import { labelOf } from './live.js'
 import { BACKLOG_MIN, sumOf } from './map/model.js'
-import { isDead, isDelayQueue, isTopic, lettersIn, link, panel, topicLink } from './parts.js'
+import { isDead, isDelayQueue, isExchange, isTopic, lettersIn, link, panel, topicLink } from './parts.js'
 
 /** Most boxes for hosts, for routes in each direction, and for channels. The largest are shown, and the others summed. */
 const [HOSTS_MAX, ROUTES_MAX, CHANNELS_MAX] = [4, 5, 8]
@@ -94,8 +94,6 @@ function channelRows(topic, data) {
   const rest = (all) => h('li', step(''), box(null, counted(all.length + topic.channel_count - topic.channels.length, 'more channel'), `${count(sumOf(all, (one) => one.depth))} waiting`))
   return capped(channels, CHANNELS_MAX, row, rest)
 }
-
-const isExchange = (topic) => /^amq\.(v\.[^.]+\.)?x\./.test(topic)
 
 export function flow(topic, data, routes) {
   const { into = [], from = [] } = directed(topic.topic, routes)
