@@ -113,6 +113,7 @@ impl<'a> Note<'a> {
     fn worth(&self) -> Worth {
         match self {
             _ if self.value.is_empty() || self.is_write_off() || self.is_delivery() => Worth::Expiring,
+            _ if self.is_expiring_retraction() => Worth::Expiring,
             _ if self.is_past_order() => Worth::PastOrder,
             _ if self.is_unset_policy() => Worth::PastPolicy,
             _ => Worth::InForce,

@@ -230,7 +230,8 @@ struct Setting<'a> {
 
 impl<'a> Setting<'a> {
     fn parse(note: Note<'a>) -> Option<Self> {
-        let mut rest = Some(note.value).filter(|_| note.key.first() == Some(&POLICY))?;
+        let mut rest = Some(note.value)
+            .filter(|_| note.key.first() == Some(&POLICY) && !note.is_expiring_retraction())?;
         let is_set = take_byte(&mut rest).filter(|byte| *byte <= 1)? == 1;
         let len = take_byte(&mut rest)?;
         let value = str::from_utf8(take_slice(&mut rest, len.into())?).ok()?;

@@ -12,6 +12,8 @@ const RETRACTED: &[u8] = &[0, 0];
 /// In place of the author: the retraction of a temporary queue's policy goes on with its time, in decimal ms. Its stamp is as old as
 /// the policy, so it would be forgotten before it has spread.
 const AT: &[u8] = b"@";
+/// The same for a retraction that is forgotten a week after that time.
+const EXPIRING_FROM: &[u8] = b"~";
 /// By how much a retraction and a renewal outrank the note that they replace. Joining two notes adds 1.
 const RETRACTION: u64 = 2;
 const RENEWAL: u64 = 4;
@@ -27,6 +29,8 @@ pub enum PolicyEdit<'a> {
     Forget,
     /// Unset only what this node has seen of it. What was set or renewed elsewhere meanwhile stays, whatever the clocks say.
     Retract,
+    /// Retract it, and forget that after a week. 0.7.0 would remember it.
+    RetractAndForget,
     /// Have it outlive a retraction elsewhere, and no other change.
     Renew,
 }
@@ -59,6 +63,10 @@ impl Catalogue {
             _ if self.policies.get(&key[..]).is_none() => Vec::new(),
             PolicyEdit::Forget => Vec::from_iter(self.put_note(Note { stamp, key: &key, value: &[] })),
             PolicyEdit::Retract => Vec::from_iter(self.retract(&key, stamp)),
+            PolicyEdit::RetractAndForget => {
+                let value = [RETRACTED, EXPIRING_FROM, stamp.ms().0.to_string().as_bytes()].concat();
+                Vec::from_iter(self.outrank(&key, RETRACTION, Some(&value)))
+            }
             PolicyEdit::Renew => Vec::from_iter(self.outrank(&key, RENEWAL, None)),
         }
     }
@@ -91,10 +99,15 @@ impl Note<'_> {
         self.value == RETRACTED || self.retracted_at().is_some()
     }
 
+    /// Apart from its stamp, such a note counts like an empty one.
+    pub(super) fn is_expiring_retraction(&self) -> bool {
+        self.retracted_at().is_some() && self.value[RETRACTED.len()..].starts_with(EXPIRING_FROM)
+    }
+
     /// When a policy was retracted, if its note says so.
     pub(super) fn retracted_at(&self) -> Option<Stamp> {
-        let digits =
-            self.value.strip_prefix(RETRACTED)?.strip_prefix(AT).filter(|_| self.is_unset_policy())?;
+        let marked = self.value.strip_prefix(RETRACTED).filter(|_| self.is_unset_policy())?;
+        let digits = marked.strip_prefix(AT).or_else(|| marked.strip_prefix(EXPIRING_FROM))?;
         Some(Stamp::at(MeshMs(str::from_utf8(digits).ok()?.parse().ok()?)).max(self.stamp))
     }
 }

@@ -72,6 +72,18 @@ enum Request {
     Delete,
 }
 
+/// What the client of an exclusive queue does after a while.
+#[derive(Clone, Copy)]
+enum Fate<'a> {
+    Stays,
+    /// It goes on consuming.
+    Unbinds {
+        key: &'a str,
+        node: usize,
+    },
+    Leaves,
+}
+
 impl Client {
     /// A number below `bound`, which is the same whenever the same `question` is asked.
     fn choose(&self, question: &str, bound: u64) -> u64 {
@@ -261,48 +273,58 @@ impl Client {
         Ok(deliver.delivery_tag)
     }
 
-    /// The first client is there from the start, and every third closes its connections after a while.
+    /// Record messages until the connection fails, and return why it has.
+    async fn receive_all(&self, connection: &mut Connection, queue: &str) -> String {
+        loop {
+            if let Err(error) = self.receive(connection, queue).await {
+                return format!("{error:#}");
+            }
+        }
+    }
+
+    /// The first client is there from the start. After a while, every third closes its connections, and every third unbinds.
     async fn keep_exclusive(self, number: u64) {
         self.pause("start", if number == 0 { 0 } else { 70 }).await;
         for turn in (1..).take_while(|_| !self.is_over()) {
             let queue = format!("{}-{turn}", self.name);
             let node = self.choose(&format!("node {turn}"), self.board.plan.nodes.len() as u64) as usize;
-            if let Ok(connection) = self.bind_exclusive(&queue, node).await {
-                self.consume_exclusive(connection, &queue, number % 3 == 2).await;
+            if let Ok((connection, key)) = self.bind_exclusive(&queue, node).await {
+                let fate =
+                    [Fate::Stays, Fate::Unbinds { key: &key, node }, Fate::Leaves][number as usize % 3];
+                self.consume_exclusive(connection, &queue, fate).await;
             }
             sleep(RETRY).await;
         }
     }
 
-    async fn bind_exclusive(&self, queue: &str, node: usize) -> Result<Connection> {
+    async fn bind_exclusive(&self, queue: &str, node: usize) -> Result<(Connection, String)> {
         let mut connection = self.connect(node, PATIENT_HEARTBEAT_S).await?;
         connection.declare_queue(queue, Life::Exclusive(&[])).await?;
         connection.consume(queue, None).await?;
         let key = self.introduce(queue, Some(node));
         self.change_binding(&mut connection, true, queue, &key, node).await?;
-        Ok(connection)
+        Ok((connection, key))
     }
 
-    async fn consume_exclusive(&self, mut connection: Connection, queue: &str, leaves: bool) {
+    async fn consume_exclusive(&self, mut connection: Connection, queue: &str, fate: Fate<'_>) {
         let stay = async {
             sleep(TIMEOUT).await;
             self.pause(&format!("{queue} stays"), 40).await;
-            if !leaves || self.is_over() {
+            if matches!(fate, Fate::Stays) || self.is_over() {
                 pending::<()>().await;
             }
         };
-        let consume = async {
-            loop {
-                if let Err(error) = self.receive(&mut connection, queue).await {
-                    return format!("{error:#}");
-                }
-            }
-        };
-        let error = select! {
+        let mut error = select! {
             biased;
-            error = consume => Some(error),
+            error = self.receive_all(&mut connection, queue) => Some(error),
             () = stay => None,
         };
+        if let (None, Fate::Unbinds { key, node }) = (&error, fate) {
+            error = Some(match self.change_binding(&mut connection, false, queue, key, node).await {
+                Ok(()) => self.receive_all(&mut connection, queue).await,
+                Err(error) => format!("{error:#}"),
+            });
+        }
         let is_open = error.is_none();
         self.record_of(queue, |it, now| (it.ended, it.error) = (Some(now), error));
         if is_open {

@@ -161,7 +161,7 @@ pub enum Excuse {
     LostUnheard,
     /// The node of the publish has stopped while it was cut off from that of the exclusive queue.
     StoppedApart,
-    /// The binding was made and removed while the node of the publish could not hear of it.
+    /// The binding was removed before the node of the publish had joined.
     UnboundUnheard,
 }
 

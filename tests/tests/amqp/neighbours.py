@@ -144,19 +144,6 @@ class Absences(AmqpCase):
         self.assertEqual(owner.connection.end().code, 320)
         until("nothing stays of it", lambda: not any(map(kept, nodes)))
 
-    def test_a_binding_that_comes_and_goes_while_a_member_is_away_is_reported_and_no_other(self):
-        stays, dies, _ = self.mesh(3)
-        channel = self.channel(stays)
-        exchange = new_exchange(channel, "fanout")
-
-        def is_reported():
-            channel.call("queue.unbind", queue=bound_queue(channel, exchange), exchange=exchange)
-            return "routes_missed" in json.dumps(stays.get("/events"))
-
-        self.assertFalse(is_reported())
-        dies.crash()
-        until("it is reported", is_reported)
-
     def test_a_declaration_at_a_node_that_is_behind_outlasts_an_earlier_deletion(self):
         def declare(channel):
             return bound_queue(channel, new_exchange(channel, "direct", name="x"), "k", name="q", arguments={"x-message-ttl": 900_000})

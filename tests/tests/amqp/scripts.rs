@@ -58,6 +58,11 @@ fn one_client_costs_no_message_and_no_other_client() {
 }
 
 #[test]
+fn a_removed_binding_gets_what_was_confirmed_while_it_stood() {
+    long(&["amqp/unbinding.py"], &[]);
+}
+
+#[test]
 fn large_limits_hold_and_the_node_goes_on() {
     long(&["amqp/limits.py"], &[]);
 }

@@ -66,7 +66,8 @@ fn size(node: &Node) -> [usize; 4] {
     [names.len(), notes.all().count(), policies.len(), policy_histories.len()]
 }
 
-const UNSETS: [PolicyEdit<'_>; 3] = [PolicyEdit::Forget, PolicyEdit::Retract, PolicyEdit::Set(None, None)];
+const UNSETS: [PolicyEdit<'_>; 4] =
+    [PolicyEdit::Forget, PolicyEdit::Retract, PolicyEdit::RetractAndForget, PolicyEdit::Set(None, None)];
 
 #[test]
 fn the_catalogue_stops_growing_and_keeps_other_deletions() {
@@ -115,6 +116,25 @@ fn a_retraction_is_remembered_from_when_it_was_made_and_still_loses_to_a_renewal
         talk(77 * MINUTE, &mut a, &mut b);
         let left = if renews { 3 } else { 0 };
         assert_eq!([&a, &b].map(|node| size(node)[1..].to_vec()), [[left, left, 0]; 2].map(Vec::from));
+    }
+}
+
+#[test]
+fn a_retraction_that_expires_loses_to_a_renewal_and_lasts_a_week_however_old_its_policy_is() {
+    const DAY: u64 = 24 * 60 * MINUTE;
+    for renews in [false, true] {
+        let [mut a, mut b] = [1, 2].map(Node::new);
+        edit(&mut a, 0, "orders", PolicyEdit::Set(Some("v"), None));
+        talk(0, &mut a, &mut b);
+        edit(&mut a, 10 * DAY, "orders", PolicyEdit::RetractAndForget);
+        if renews {
+            edit(&mut b, 11 * DAY, "orders", PolicyEdit::Renew);
+        }
+        let left = if renews { 3 } else { 0 };
+        for (day, notes) in [(16, 3), (18, left)] {
+            talk(day * DAY, &mut a, &mut b);
+            assert_eq!([&a, &b].map(|node| size(node)[1..].to_vec()), [[notes, left, 0]; 2].map(Vec::from));
+        }
     }
 }
 

@@ -1,24 +1,32 @@
-//! Removes what nobody has had the chance to: the bindings and policies of queues that were deleted in another way, and the routes
-//! to exclusive queues that are long gone. It sleeps while the mesh has nothing of AMQP.
+//! Removes what nobody has had the chance to: the bindings and policies of queues that were deleted in another way, the routes
+//! to exclusive queues that are long gone, and what was kept for nodes that were behind. It sleeps while the mesh has nothing
+//! of AMQP.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::millis;
 use bruit_cluster::policies::Setting;
 use bruit_gossip::{MemberState, NodeId, View};
-use bruit_policy::{amqp::QUEUE, is_route, named_topic};
+use bruit_policy::{
+    amqp::{QUEUE, former::FormerBinding},
+    is_route, named_topic,
+};
 use bruit_queues::{Author, kept_between};
 use bruit_wire::{TopicName, WallMs, amqp};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::server::{
     Server,
     bindings::{binding_in, sources_of, unset},
+    exchanges::is_mark,
     interests::{LINGER, RouteName},
     queues::leftovers,
+    unbinding::CaughtUp,
 };
 
 const INTERVAL: Duration = Duration::from_secs(5);
+/// For how long all members have to be live before no message can be on its way to an exclusive queue.
+const HANDED_OVER_WITHIN: Duration = Duration::from_secs(60);
 /// Who has made its changes, in the audit log. It also names the job for which one node is chosen.
 const AUTHOR: &str = "amqp";
 
@@ -26,6 +34,7 @@ const AUTHOR: &str = "amqp";
 pub(crate) async fn run(server: Arc<Server>) {
     let (mesh, author) = (&server.node().mesh, Author { name: AUTHOR.to_owned(), ..Author::default() });
     let (mut idle_at, mut unrouted) = (None::<Arc<View>>, BTreeSet::new());
+    let (mut caught_up, mut whole_since) = (CaughtUp::new(), Instant::now());
     loop {
         // Read the count before the view, so that no newer view is missed.
         let shown = mesh.views_shown();
@@ -35,13 +44,24 @@ pub(crate) async fn run(server: Arc<Server>) {
         if is_idle && server.interests.all().is_empty() {
             idle_at = Some(view);
             mesh.view_after(shown).await;
+            whole_since = Instant::now();
         } else {
             server.queues.router.review_kept().await;
             unrouted = server.tend_own_routes(&view, &unrouted, &author).await;
+            if server.may_be_behind() {
+                whole_since = Instant::now();
+            } else if whole_since.elapsed() >= HANDED_OVER_WITHIN {
+                server.exclusive.all().iter().for_each(|it| server.drop_ended_links(it, HANDED_OVER_WITHIN));
+            }
             let is_chosen = view.chosen_for(AUTHOR, server.live_nodes().into_iter()) == Some(view.me());
             if is_chosen && mesh.members().has_settled() && !server.node().broker.is_unsure() {
                 server.clear_leftovers(&view, &author).await;
                 server.clear_routes_to_former_members(&author).await;
+                // The next round tries again.
+                let _ = server.clear_former_bindings(&mut caught_up, &author).await;
+                for mark in view.policies().filter(|it| is_mark(it)) {
+                    let _ = server.follow_mark(mark, &author).await;
+                }
             }
         }
         sleep(INTERVAL).await;
@@ -50,6 +70,8 @@ pub(crate) async fn run(server: Arc<Server>) {
 
 fn is_of_amqp(policy: &bruit_gossip::Policy) -> bool {
     policy.key == QUEUE
+        || is_mark(policy)
+        || FormerBinding::key_of_part(&policy.key).is_some()
         || kept_between(policy).is_some()
         || (is_route(&policy.key) && amqp::Kind::of(&policy.pattern).is_some())
 }

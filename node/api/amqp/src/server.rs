@@ -2,7 +2,7 @@
 //!
 //! | job | modules |
 //! |---|---|
-//! | names that the whole mesh has | [`lookup`] finds them, [`queues`], [`exchanges`] and [`bindings`] change them, and [`census`] counts |
+//! | names that the whole mesh has | [`lookup`] finds them, [`queues`], [`exchanges`], [`bindings`] and [`unbinding`] change them, and [`census`] counts |
 //! | exclusive queues | [`exclusive`] has this node's, [`claims`] keeps their names unique, and [`interests`] brings them their exchanges' messages |
 //! | other nodes | [`peers`] asks them, and [`calls`] answers |
 
@@ -16,6 +16,7 @@ pub(crate) mod interests;
 pub(crate) mod lookup;
 pub(crate) mod peers;
 pub(crate) mod queues;
+pub(crate) mod unbinding;
 
 use std::sync::{
     Arc,
@@ -30,7 +31,6 @@ use bruit_env::{
     LogThrottle,
     exit::{self, Exit, Exiting},
 };
-use bruit_gossip::Member;
 use bruit_journal::admission::Refused;
 use bruit_layers::TlsAcceptor;
 use bruit_parts::NodeParts;
@@ -212,10 +212,8 @@ impl Server {
         did: &str,
         author: &Author,
     ) -> Result {
-        let mesh = &self.node().mesh;
-        // A member that is away may set the same again, and must then win.
-        let is_whole = mesh.members().has_settled() && mesh.view().members().iter().all(Member::is_live);
-        let unset = if is_whole { Unset::Forgotten } else { Unset::Retracted };
+        // A member that is cut off may set the same again, and must then win, even if nobody has missed it yet.
+        let unset = if self.may_be_behind() { Unset::Retracted } else { Unset::RetractedAndForgotten };
         let source = Source::Attributes { queue: &queue_in(topic), did, unset };
         match self.queues.change_policies(settings, source, author).await.map_err(failure)?.is_saved {
             true => Ok(()),

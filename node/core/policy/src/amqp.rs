@@ -11,6 +11,7 @@ mod binding;
 mod bindings;
 pub(crate) mod dead_letters;
 mod escape;
+pub mod former;
 mod record;
 
 use bruit_wire::amqp::{CHANNEL, DEFAULT_VHOST, Kind, is_exclusive};
@@ -30,6 +31,11 @@ pub const VHOST: &str = "vhost";
 
 /// The most bytes that the catalogue takes for the pattern, key, value and author of a policy.
 pub const POLICY_MAX: usize = 220;
+
+/// Whether a route with this value is a binding.
+pub fn is_binding(value: &str) -> bool {
+    value.split_whitespace().next() == Some(BOUND)
+}
 
 /// Whether a key is `first`, or that of a further part of its record.
 pub fn is_part(key: &str, first: &str) -> bool {

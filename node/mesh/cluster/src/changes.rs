@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | a creation or removal | the [`barrier`] | [`follow`], with [`channel_ages`] |
 //! | one that has no positions | [`by_time`], also after [`deletion_news`] | the same |
-//! | a policy, a route or one of the [`defaults`] | [`policies`] | [`late_drops`], [`late_routes`] |
+//! | a policy, a route or one of the [`defaults`] | [`policies`] | [`late_drops`], [`late_routes`], [`former_bindings`] |
 //!
 //! [`local`] connects gossip's machine to the broker, and [`cancellations`] saves what was cancelled. A node that goes away
 //! leaves its [`log_ends`] and what its channels have [`skipped`], and has a [`parting`] exchange of catalogues.
@@ -25,6 +25,7 @@ pub(crate) mod channel_ages;
 pub mod defaults;
 pub(crate) mod deletion_news;
 pub(crate) mod follow;
+pub(crate) mod former_bindings;
 pub(crate) mod late_drops;
 pub(crate) mod late_policies;
 pub(crate) mod late_routes;

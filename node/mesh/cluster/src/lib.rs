@@ -30,6 +30,7 @@ pub use self::{
     changes::{
         barrier::commands::{Creation, Removal, Removed},
         defaults,
+        former_bindings::{former_binding, former_bindings},
         late_routes::LateRoutes,
         out_of_reach::Partition,
         pushes::pushed_channels,

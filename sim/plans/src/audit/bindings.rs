@@ -159,24 +159,14 @@ impl Judged<'_> {
             || heard > bind.over() && schedule.harms_disk_of(bind.node, &(bind.sent..=heard))
     }
 
-    /// Whether the binding was removed before faults let the node of the publish hear of it.
+    /// Whether the binding was removed before faults let the node of the publish join the mesh.
     fn is_unbound_unheard(&self, bind: &Operation, publish: &Confirmed) -> bool {
         let Self { schedule, .. } = *self;
-        let around = bind.sent.saturating_sub(REJOIN_MS)..=bind.over();
-        let heard = if schedule.is_stranger(publish.node, publish.answered) {
-            // It hears of all bindings when it joins, however old they are.
-            schedule.ledger.heard_by(&Operation {
-                sent: publish.sent,
-                answered: Some(publish.answered),
-                ..Operation::default()
-            })
-        } else if schedule.any(&around, |fault| hinders(fault, [publish.node, bind.node])) {
-            schedule.ledger.heard_by(bind)
-        } else {
-            return false;
-        };
+        let sent = Operation { sent: publish.sent, answered: Some(publish.answered), ..Operation::default() };
+        let before_joining = publish.answered..=schedule.ledger.heard_by(&sent);
         publish.node != bind.node
-            && self.queue.unbinds.iter().any(|it| (publish.answered..=heard).contains(&it.sent))
+            && schedule.is_stranger(publish.node, publish.answered)
+            && self.queue.unbinds.iter().any(|it| before_joining.contains(&it.sent))
     }
 
     /// A node that closed connections at will would owe exclusive queues nothing.

@@ -4,19 +4,13 @@ use std::time::Duration;
 
 use amq_protocol::types::FieldTable;
 use bruit_broker::millis;
-use bruit_cluster::{ask::NodeName, policies::Setting};
-use bruit_gossip::{Member, MemberState, View};
+use bruit_cluster::policies::Setting;
+use bruit_gossip::View;
 use bruit_policy::{Policy, Route, When, amqp::Binding, is_route};
 use bruit_queues::Author;
-use bruit_watch::events::event::{Event, Level};
-use bruit_wire::{TopicName, WallMs};
-use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use bruit_wire::TopicName;
 
-use super::{
-    Server,
-    peers::{Doubtful, Question},
-};
+use super::Server;
 use crate::{
     arguments::Settings,
     codec::{Code, Result},
@@ -25,11 +19,6 @@ use crate::{
 
 /// After this long, the barrier of a route is over.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
-/// How long a node may be cut off before it counts as down.
-const NOTICED_WITHIN: Duration = Duration::from_secs(30);
-/// How long an unbind waits for nodes that catch up, and how often it asks them.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(100);
 /// How long a binding waits for an auto-delete exchange that was about to go.
 const RESTORED_WITHIN: Duration = Duration::from_secs(2);
 
@@ -41,22 +30,6 @@ pub(crate) struct Wanted {
     pub(crate) identity: String,
     pub(crate) has_alternate: bool,
     is_auto_delete: bool,
-}
-
-/// Whether a node may have messages that the binding with this pattern and key is owed.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct IsBehind(String, String);
-
-impl Question for IsBehind {
-    type Answer = bool;
-    const PATH: &str = "/amqp/is-behind";
-
-    async fn answer(&self, server: &Server) -> bool {
-        let (Self(pattern, key), mesh) = (self, &server.node().mesh);
-        let has_messages = server.node().broker.topic(pattern).is_some();
-        has_messages
-            && (mesh.view().policy(pattern, key).is_none() || mesh.policies().is_late_route(pattern, key))
-    }
 }
 
 impl Wanted {
@@ -179,46 +152,10 @@ impl Server {
         let Ok(route) = wanted.route(target) else { return Ok(()) };
         let view = self.node().mesh.view();
         let Some(known) = view.policy(&route.pattern, &route.key) else { return Ok(()) };
-        self.outlast_late_routes(&route).await;
         let did = format!("unbound the {name} from the {}", wanted.source);
-        self.change_policies(&wanted.source.topic, &[unset(known)], &did, author).await?;
-        self.report_unheard(known, &did);
+        self.change_policies(&wanted.source.topic, &self.removal_of(&[known], &did).await, &did, author)
+            .await?;
         self.delete_unbound(vec![wanted.source.topic.clone()], author).await;
         Ok(())
-    }
-
-    /// Wait for the nodes that have just come back, and have yet to route their messages by a binding. Once it is gone, they cannot.
-    async fn outlast_late_routes(&self, route: &Policy) {
-        let (question, until) =
-            (IsBehind(route.pattern.clone(), route.key.clone()), Instant::now() + CAUGHT_UP_WITHIN);
-        while self.ask(&self.live_nodes(), &question, Doubtful::Skip).await.said.into_values().any(|it| it)
-            && Instant::now() < until
-            // Another client may have been quicker.
-            && self.node().mesh.view().policy(&route.pattern, &route.key).is_some()
-        {
-            sleep(LOOK).await;
-        }
-    }
-
-    /// A node that has been cut off since before a binding was made will hear only that it is gone, and route nothing for it.
-    fn report_unheard(&self, binding: &bruit_gossip::Policy, did: &str) {
-        let node = self.node();
-        let (view, now) = (node.mesh.view(), WallMs(node.env.wall_ms()));
-        let age = node.broker.clock().mesh_ms().since(binding.set_ms);
-        let absence = |it: &Member| match it.state {
-            MemberState::Down => Some(now.since(it.since_ms)),
-            _ => (it.is_live() && node.mesh.questions().is_silent(it.peer.id)).then_some(0),
-        };
-        let has_missed = |it: &&Member| absence(it).is_some_and(|ms| age <= ms + millis(NOTICED_WITHIN));
-        let Some(member) = view.members().iter().find(has_missed) else { return };
-        let Some(count) = self.unheard.due() else { return };
-
-        let text = format!(
-            "a client has {did}, and {} may never have heard of that binding. What it has accepted meanwhile may be missing there",
-            NodeName::of(member)
-        );
-        tracing::warn!(count, "{text}");
-        let event = Event::new("routes_missed", Level::Warning, text);
-        node.watch.events.record(Event { subject: member.peer.id.to_string(), ..event });
     }
 }

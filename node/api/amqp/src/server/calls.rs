@@ -7,12 +7,12 @@ use bytes::Bytes;
 
 use super::{
     Server,
-    bindings::IsBehind,
     census::Count,
     claims::{Claim, Release},
     interests::IsLinked,
     lookup::Find,
     peers::{Question, Started},
+    unbinding::AreOwed,
 };
 
 /// Answer the questions of other nodes for as long as the server exists.
@@ -34,7 +34,7 @@ pub(crate) fn answer_calls(server: &Arc<Server>) {
                 Count::PATH => answer::<Count>(&server, &body).await,
                 Claim::PATH => answer::<Claim>(&server, &body).await,
                 Release::PATH => answer::<Release>(&server, &body).await,
-                IsBehind::PATH => answer::<IsBehind>(&server, &body).await,
+                AreOwed::PATH => answer::<AreOwed>(&server, &body).await,
                 IsLinked::PATH => answer::<IsLinked>(&server, &body).await,
                 Started::PATH => answer::<Started>(&server, &body).await,
                 _ => None,

@@ -1,18 +1,23 @@
 //! Declares and deletes exchanges.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
+use bruit_broker::millis;
 use bruit_cluster::policies::Setting;
 use bruit_gossip::NodeId;
-use bruit_policy::{Policy, Route, When};
-use bruit_queues::{Action, Asker, Author, Error, Queues};
+use bruit_policy::{
+    Policy, Route, When,
+    amqp::former::{DELETED, UNUSED, pattern_of},
+    named_topic,
+};
+use bruit_queues::{Action, Asker, Author, Error};
 use bruit_wire::{TopicName, amqp};
-use tokio::time::sleep;
 
 use super::{
     Server,
     bindings::{binding_in, bindings_to, sources_of, unset},
     failure,
+    unbinding::has_former_bindings,
 };
 use crate::{
     arguments::{Declared, Settings},
@@ -20,7 +25,8 @@ use crate::{
     name::Name,
 };
 
-/// How long the topic of an auto-delete exchange outlasts it.
+/// How long the topic of a [marked](mark) exchange stays at least. Its deletion would end the bindings of a client that is declaring
+/// the exchange again right then.
 const TOPIC_STAYS: Duration = Duration::from_secs(30);
 
 /// The policies that an exchange consists of, with the route to its alternate.
@@ -32,16 +38,14 @@ fn declaration(name: &Name, settings: &Settings) -> Vec<Policy> {
     settings.exchange_policies(name).into_iter().chain(route.map(|it| it.to_policy())).collect()
 }
 
-/// Delete an exchange's topic, unless another protocol consumes it.
-async fn delete_topic(queues: &Queues, topic: &TopicName, author: &Author) -> Result {
-    if !queues.node().mesh.current_view().await.channels(topic.as_str()).is_empty() {
-        return Ok(());
-    }
-    let whole = bruit_gossip::Name::topic(topic.clone());
-    match queues.change(&whole, Action::Delete, &Asker::client(author.clone())).await {
-        Ok(_) | Err(Error::NoTopic) => Ok(()),
-        Err(error) => Err(failure(error)),
-    }
+/// The setting by which an exchange's topic is to be deleted later, for this reason.
+fn mark(topic: &TopicName, key: &str) -> Setting {
+    Setting::new(&pattern_of(topic.as_str()), key, Some("yes"))
+}
+
+/// Whether a policy is such a mark.
+pub(crate) fn is_mark(policy: &bruit_gossip::Policy) -> bool {
+    [DELETED, UNUSED].contains(&policy.key.as_str())
 }
 
 impl Server {
@@ -84,17 +88,67 @@ impl Server {
         }
         let (topic, turn) = (&name.topic, self.turn(&name.topic).await);
         let Some(settings) = self.exchange_settings(name) else { return Ok(()) };
-        delete_topic(&self.queues, topic, author).await?;
-
-        let view = self.node().mesh.view();
+        let (view, did) = (self.node().mesh.view(), format!("deleted the {name}"));
         let outgoing = view.policies_naming(topic.as_str()).filter(|it| binding_in(it).is_some());
-        let incoming = Vec::from_iter(bindings_to(&view, topic).map(unset));
-        let own = declaration(name, &settings).into_iter().map(|it| Setting::new(&it.pattern, &it.key, None));
-        let all = Vec::from_iter(own.chain(outgoing.map(unset)).chain(incoming.clone()));
-        self.change_policies(topic, &all, &format!("deleted the {name}"), author).await?;
+        let incoming = Vec::from_iter(bindings_to(&view, topic));
+        let sources = sources_of(&Vec::from_iter(incoming.iter().copied().map(unset)));
+        let mut all = self.removal_of(&Vec::from_iter(outgoing.chain(incoming)), &did).await;
+
+        // A node that is behind has the messages for these bindings in the topic.
+        if all.iter().any(|it| it.value.is_some()) || has_former_bindings(&view, topic) {
+            all.push(mark(topic, DELETED));
+        } else {
+            self.delete_topic(topic, author).await?;
+            all.extend(view.policies_naming(topic.as_str()).filter(|it| is_mark(it)).map(unset));
+        }
+        all.extend(declaration(name, &settings).iter().map(|it| Setting::new(&it.pattern, &it.key, None)));
+        self.change_policies(topic, &all, &did, author).await?;
         drop(turn);
-        self.delete_unbound(sources_of(&incoming), author).await;
+        self.delete_unbound(sources, author).await;
         Ok(())
+    }
+
+    /// Delete an exchange's topic, unless another protocol consumes it.
+    async fn delete_topic(&self, topic: &TopicName, author: &Author) -> Result {
+        if !self.node().mesh.current_view().await.channels(topic.as_str()).is_empty() {
+            return Ok(());
+        }
+        let whole = bruit_gossip::Name::topic(topic.clone());
+        match self.queues.change(&whole, Action::Delete, &Asker::client(author.clone())).await {
+            Ok(_) | Err(Error::NoTopic) => Ok(()),
+            Err(error) => Err(failure(error)),
+        }
+    }
+
+    /// Delete the topic of a marked exchange if its time has come, and then the mark.
+    pub(crate) async fn follow_mark(&self, mark: &bruit_gossip::Policy, author: &Author) -> Result {
+        let node = self.node();
+        let Some(topic) = named_topic(&mark.pattern).and_then(|it| TopicName::new(it).ok()) else {
+            return Ok(());
+        };
+        let age = node.broker.clock().mesh_ms().since(mark.set_ms);
+        if age < millis(TOPIC_STAYS) || has_former_bindings(&node.mesh.view(), &topic) {
+            return Ok(());
+        }
+
+        let _turn = self.turn(&topic).await;
+        if Declared::exchange(&node.broker.policies(), &topic).is_some() {
+            // It was declared again. Only the mark still tells that the earlier bindings of exclusive queues have ended.
+            if mark.key == DELETED {
+                return Ok(());
+            }
+        } else if self.has_bindings(&topic).await {
+            return Ok(());
+        } else {
+            self.delete_topic(&topic, author).await?;
+        }
+        self.change_policies(
+            &topic,
+            &[unset(mark)],
+            &format!("cleared up after the exchange {topic}"),
+            author,
+        )
+        .await
     }
 
     /// Delete those of these exchanges that are auto-delete and have lost their last binding. In doubt, one stays.
@@ -117,8 +171,9 @@ impl Server {
         let _turn = self.turn(topic).await;
         let Some(settings) = self.exchange_settings(name) else { return Ok(Vec::new()) };
         let policies = declaration(name, &settings);
-        let unsets = Vec::from_iter(policies.iter().map(|it| Setting::new(&it.pattern, &it.key, None)));
-        self.change_policies(topic, &unsets, &did, author).await?;
+        let unsets = policies.iter().map(|it| Setting::new(&it.pattern, &it.key, None));
+        self.change_policies(topic, &Vec::from_iter(unsets.chain([mark(topic, UNUSED)])), &did, author)
+            .await?;
         if self.has_bindings(topic).await {
             let sets = Vec::from_iter(policies.iter().map(Setting::of));
             self.change_policies(
@@ -133,19 +188,11 @@ impl Server {
             return Ok(Vec::new());
         }
 
-        // The topic's deletion would end the bindings of a client that is declaring the exchange again right now.
-        let (queues, former, by) = (Arc::clone(&self.queues), topic.clone(), author.clone());
-        self.node().env.background.spawn(Box::pin(async move {
-            sleep(TOPIC_STAYS).await;
-            if Declared::exchange(&queues.node().broker.policies(), &former).is_none() {
-                // It holds no message that anybody waits for.
-                let _ = delete_topic(&queues, &former, &by).await;
-            }
-        }));
-        let incoming = Vec::from_iter(bindings_to(&self.node().mesh.view(), topic).map(unset));
+        let view = self.node().mesh.view();
+        let incoming = Vec::from_iter(bindings_to(&view, topic));
         if !incoming.is_empty() {
-            self.change_policies(topic, &incoming, &did, author).await?;
+            self.change_policies(topic, &self.removal_of(&incoming, &did).await, &did, author).await?;
         }
-        Ok(sources_of(&incoming))
+        Ok(sources_of(&Vec::from_iter(incoming.into_iter().map(unset))))
     }
 }

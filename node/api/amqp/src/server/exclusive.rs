@@ -2,7 +2,11 @@
 //!
 //! No other node hears of one unless it uses it, but for the registrar of a name that a client has chosen: see [`claims`](super::claims).
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use bruit_policy::amqp::Binding;
 use bruit_queues::{Author, Link, OnGap};
@@ -23,6 +27,9 @@ use crate::{
     codec::{Code, Result},
     name::Name,
 };
+
+/// Most links of removed bindings that a queue keeps.
+const ENDED_MAX: usize = 256;
 
 /// By [`Name::topic`].
 #[derive(Default)]
@@ -46,6 +53,8 @@ pub(crate) struct ExclusiveQueue {
 struct State {
     /// By their exchange and their [identity](Wanted::identity).
     bindings: BTreeMap<(TopicName, String), Bound>,
+    /// The links of removed bindings, for messages that other nodes have yet to hand over. The oldest first.
+    ended: VecDeque<(Arc<Link>, Counted)>,
     registrar: Option<Registrar>,
     used_at: Instant,
     /// Whether its first claim is over. Until then, a rival is an answer to its declaration.
@@ -59,7 +68,7 @@ struct Bound {
     linger: Duration,
     /// Whether the route is in the catalogue by now.
     is_routed: bool,
-    _counted: Counted,
+    counted: Counted,
 }
 
 impl ExclusiveQueues {
@@ -127,6 +136,7 @@ impl Server {
 
         let state = State {
             bindings: BTreeMap::new(),
+            ended: VecDeque::new(),
             registrar: None,
             used_at: Instant::now(),
             is_declared: false,
@@ -180,6 +190,7 @@ impl Server {
             (std::mem::take(&mut state.bindings), state.registrar)
         };
         self.queues.router.unlink(&queue.direct);
+        self.drop_ended_links(queue, Duration::ZERO);
         bindings.values().for_each(|bound| self.unlink(bound));
         // The topic goes first, since the next queue of that name gets the same one.
         self.node().broker.private().delete(&queue.topic);
@@ -187,7 +198,7 @@ impl Server {
         registrar.into_iter().for_each(|registrar| self.release(&queue.name, queue.holder, registrar));
 
         for bound in bindings.values() {
-            self.after_unlinking(bound, author).await;
+            self.after_unlinking(&bound.route, author).await;
         }
     }
 
@@ -210,7 +221,7 @@ impl Server {
         };
         let link = Arc::new(queue.direct.bound(&view, exchange, wanted.binding.clone()));
         let name = (exchange.clone(), route.key.clone());
-        let bound = Bound { link, route: name, linger, is_routed: false, _counted: self.links.take()? };
+        let bound = Bound { link, route: name, linger, is_routed: false, counted: self.links.take()? };
 
         let place = (exchange.clone(), wanted.identity.clone());
         {
@@ -222,7 +233,9 @@ impl Server {
             if !state.bindings.get(&place).is_some_and(|it| it.link.holds(&view)) {
                 self.interests.add(&bound.route);
                 self.queues.router.link(&bound.link);
-                state.bindings.insert(place.clone(), bound).iter().for_each(|earlier| self.unlink(earlier));
+                if let Some(earlier) = state.bindings.insert(place.clone(), bound) {
+                    self.end_link(&mut state, earlier);
+                }
             }
         }
 
@@ -241,11 +254,35 @@ impl Server {
     }
 
     pub(crate) async fn unbind_exclusive(&self, queue: &ExclusiveQueue, wanted: &Wanted, author: &Author) {
-        let bound =
-            queue.state.lock().bindings.remove(&(wanted.source.topic.clone(), wanted.identity.clone()));
-        if let Some(bound) = bound {
-            self.unlink(&bound);
-            self.after_unlinking(&bound, author).await;
+        let route = {
+            let mut state = queue.state.lock();
+            let place = (wanted.source.topic.clone(), wanted.identity.clone());
+            let Some(bound) = state.bindings.remove(&place) else { return };
+            self.end_link(&mut state, bound)
+        };
+        self.after_unlinking(&route, author).await;
+    }
+
+    /// Have a link take no later publishes, and return its route.
+    fn end_link(&self, state: &mut State, Bound { link, route, linger, counted, .. }: Bound) -> RouteName {
+        link.end();
+        self.interests.remove(&route, linger);
+        state.ended.push_back((link, counted));
+        let is_full = state.ended.len() > ENDED_MAX;
+        if let Some((oldest, _)) = state.ended.pop_front_if(|_| is_full) {
+            self.queues.router.unlink(&oldest);
+            if self.lacks_a_member() {
+                self.report_missed("unbound an exclusive queue");
+            }
+        }
+        route
+    }
+
+    /// Forget the links of a queue that have ended at least this long `ago`.
+    pub(crate) fn drop_ended_links(&self, queue: &ExclusiveQueue, ago: Duration) {
+        let mut state = queue.state.lock();
+        while let Some((link, _)) = state.ended.pop_front_if(|(link, _)| link.ended() >= Some(ago)) {
+            self.queues.router.unlink(&link);
         }
     }
 
@@ -254,9 +291,9 @@ impl Server {
         self.interests.remove(&bound.route, bound.linger);
     }
 
-    async fn after_unlinking(&self, bound: &Bound, author: &Author) {
+    async fn after_unlinking(&self, route: &RouteName, author: &Author) {
         // The janitor tries again.
-        let _ = self.end_interest(&bound.route, author).await;
-        self.delete_unbound(vec![bound.route.0.clone()], author).await;
+        let _ = self.end_interest(route, author).await;
+        self.delete_unbound(vec![route.0.clone()], author).await;
     }
 }

@@ -7,7 +7,6 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_cluster::policies::Setting;
 use bruit_gossip::{MemberState, NodeId};
 use bruit_policy::Policy;
 use bruit_queues::Author;
@@ -18,6 +17,7 @@ use tokio::time::Instant;
 
 use super::{
     Server,
+    bindings::unset,
     peers::{Doubtful, Question},
 };
 use crate::codec::Result;
@@ -110,11 +110,16 @@ impl Server {
         }
         let (exchange, key) = route;
         let _turn = self.turn(exchange).await;
-        if !self.interests.end(route) || self.node().mesh.view().policy(exchange.as_str(), key).is_none() {
-            return Ok(());
-        }
+        let view = self.node().mesh.view();
+        let is_over = self.interests.end(route);
+        let Some(known) = view.policy(exchange.as_str(), key).filter(|_| is_over) else { return Ok(()) };
         let did = format!("ended the bindings of this node's exclusive queues to {exchange}");
-        self.change_policies(exchange, &[Setting::new(exchange.as_str(), key, None)], &did, author).await
+        // A queue that has gone is owed nothing.
+        let removal = match self.queues.router.has_ended_links(&amqp::bound_at(view.me().bits(), exchange)) {
+            true => self.removal_of(&[known], &did).await,
+            false => vec![unset(known)],
+        };
+        self.change_policies(exchange, &removal, &did, author).await
     }
 
     /// Whether any of these nodes may have an exclusive queue that is bound to an exchange.

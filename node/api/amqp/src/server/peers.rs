@@ -55,7 +55,9 @@ impl Server {
     /// Whether a change may have been made that this node has not heard of.
     pub(crate) fn may_be_behind(&self) -> bool {
         let mesh = &self.node().mesh;
-        !mesh.members().has_settled() || !mesh.view().members().iter().all(Member::is_live)
+        let is_in_touch =
+            |it: &Member| it.state == MemberState::Alive && !mesh.questions().is_silent(it.peer.id);
+        !mesh.members().has_settled() || !mesh.view().members().iter().all(is_in_touch)
     }
 
     /// Ask nodes concurrently. This one may be among them.

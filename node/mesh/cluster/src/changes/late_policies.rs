@@ -8,13 +8,13 @@ use std::{collections::BTreeMap, io};
 use bruit_broker::millis;
 use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_gossip::{Mesh, Now, Policy, View};
-use bruit_policy::{is_route, plain_key};
+use bruit_policy::{amqp::is_binding, is_route, plain_key};
 use bruit_wire::MeshMs;
 use parking_lot::Mutex;
 
 use super::{
     Changes,
-    policy_changes::{Dates, PolicyChange, PolicyChanges, PolicyName},
+    policy_changes::{Dates, OwedBinding, PolicyChange, PolicyChanges, PolicyName},
 };
 use crate::membership::{
     joining::LastContact,
@@ -36,7 +36,7 @@ pub(crate) struct NextView<'a> {
 
 impl NextView<'_> {
     /// An upper bound on the age of a change with this stamp, for as long as nobody has told its age.
-    fn greatest_age_ms(&self, stamp: MeshMs) -> u64 {
+    pub(super) fn greatest_age_ms(&self, stamp: MeshMs) -> u64 {
         let by_contact = match self.contact {
             LastContact::Never { since_ms } => self.now.wall_ms.since(since_ms),
             LastContact::BeforeStart => millis(self.now.elapsed) + CUT_OFF_MS,
@@ -81,6 +81,8 @@ impl Changes {
             let changes = policies.filter_map(|it| self.change_of(it, next, list)).collect();
             list.add(changes, next.now.wall_ms);
         };
+        let missed = self.missed_bindings(differing.values().copied(), next, routes);
+        routes.add(missed, next.now.wall_ms);
         add(routes, is_route);
         add(drops, |key| DropPolicy::named(plain_key(key)).is_some());
         if !drops.all().is_empty() {
@@ -115,7 +117,11 @@ impl Changes {
         let made = self.core.broker.late_news().moment_before(next.greatest_age_ms(stamp));
         // Copies that a removed route has made cannot be taken back, so its removal leaves nothing to make up for.
         let is_owed = after.is_some() || !is_route(key);
+        let (value, made_ms) =
+            if after.is_some() { (after, history.last()) } else { (before.clone(), known.last()) };
+        let binding = value.filter(|value| is_route(key) && is_binding(value));
         Some(PolicyChange {
+            binding: binding.map(|value| OwedBinding { value, bound_ms: made_ms.unwrap_or(stamp) }),
             pattern: pattern.clone(),
             key: key.clone(),
             before,

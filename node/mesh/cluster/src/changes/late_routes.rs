@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use bruit_policy::{Policies, Policy, is_route, is_source};
+use bruit_policy::{Policies, Policy, amqp::former::FormerBinding, is_route, is_source};
 use bruit_wire::WallMs;
 
 use super::{
     Changes,
-    policy_changes::{no_later_than, policies_before},
+    policy_changes::{OwedBinding, no_later_than, policies_before},
 };
 use crate::membership::lateness::CLOCKS_APART_MS;
 
@@ -17,6 +17,8 @@ pub struct LateRoutes {
     sources: BTreeMap<String, WallMs>,
     /// The routes that applied up to each timestamp, the earliest first.
     periods: Vec<(i64, Policies)>,
+    /// The bindings among them, each with the last timestamp that has missed it.
+    bindings: Vec<(FormerBinding, i64)>,
     /// For [`finish`].
     count: usize,
 }
@@ -34,6 +36,11 @@ impl LateRoutes {
     /// The routes by which a publish with this timestamp has gone. `None` if it came after all these changes.
     pub fn applied_at(&self, timestamp: i64) -> Option<&Policies> {
         self.periods.iter().find(|(until, _)| timestamp <= *until).map(|(_, routes)| routes)
+    }
+
+    /// The bindings that a publish with this timestamp has missed. They may have been removed since.
+    pub fn bindings_missed_at(&self, timestamp: i64) -> impl Iterator<Item = &FormerBinding> {
+        self.bindings.iter().filter(move |(_, until)| timestamp <= *until).map(|(binding, _)| binding)
     }
 
     /// The timestamp from which on no publish has missed any.
@@ -60,16 +67,23 @@ pub(crate) fn due(changes: &Changes, configured: &[Policy]) -> Option<LateRoutes
 
     let routes_before = |first: usize| policies_before(&view, &all[first..], configured, is_route);
     let mut periods: Vec<(i64, Policies)> = Vec::new();
+    let mut bindings = Vec::new();
     for (index, change) in all[..due].iter().enumerate() {
         let by_stamp = change.followed_by_stamp.map(|it| changes.core.broker.clock().highest_stamp_at(it));
         let followed_at = no_later_than(change.followed_at?, by_stamp.map(|it| it.plus(CLOCKS_APART_MS)));
+        if let Some(OwedBinding { value, bound_ms }) =
+            change.binding.clone().filter(|_| change.owed_from.is_some())
+        {
+            let route = Policy { pattern: change.pattern.clone(), key: change.key.clone(), value };
+            bindings.push((FormerBinding { route, bound_ms }, followed_at));
+        }
         let is_full = periods.len() == PERIODS_MAX;
         match periods.last_mut() {
             Some((until, _)) if is_full || followed_at <= *until => *until = followed_at.max(*until),
             _ => periods.push((followed_at, routes_before(index))),
         }
     }
-    Some(LateRoutes { sources, periods, count })
+    Some(LateRoutes { sources, periods, bindings, count })
 }
 
 /// See [`MeshPolicies::finish_late_routes`](crate::MeshPolicies::finish_late_routes).

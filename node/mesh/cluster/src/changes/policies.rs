@@ -62,6 +62,8 @@ pub enum Unset {
     Forgotten,
     /// That the value which this node has seen is gone. A node that is away may [renew](crate::MeshPolicies::renew_policies) it.
     Retracted,
+    /// The same, but only for a week. Not for a mesh with 0.7.0.
+    RetractedAndForgotten,
 }
 
 /// Hand the broker all policies, and return the view that shows them.
@@ -264,6 +266,7 @@ pub(crate) fn write(mesh: &mut Mesh, now: Now, settings: &[Setting], by: &str, u
         let edit = match (it.value.as_deref(), unset) {
             (None, Unset::Forgotten) => PolicyEdit::Forget,
             (None, Unset::Retracted) => PolicyEdit::Retract,
+            (None, Unset::RetractedAndForgotten) => PolicyEdit::RetractAndForget,
             (value, _) => PolicyEdit::Set(value, step(mesh, it)),
         };
         ((it.pattern.as_str(), it.key.as_str()), edit)

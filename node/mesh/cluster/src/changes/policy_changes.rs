@@ -50,6 +50,9 @@ pub(crate) struct PolicyChange {
     pub(crate) before: Option<String>,
     /// The stamp with which it first changed from that. It identifies the change.
     pub(crate) set_ms: MeshMs,
+    /// The binding of AMQP that it has made or removed.
+    #[serde(default)]
+    pub(crate) binding: Option<OwedBinding>,
     /// `None` if nothing is owed, and the entry only helps to tell the policies of the past.
     #[serde(rename = "owed_from_ms")]
     pub(crate) owed_from: Option<Moment>,
@@ -68,11 +71,20 @@ pub(crate) struct PolicyChange {
     pub(crate) heard_at: Duration,
 }
 
+/// A binding is owed the publishes that have missed it, even if it has been removed by the time that they are routed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OwedBinding {
+    pub(crate) value: String,
+    pub(crate) bound_ms: MeshMs,
+}
+
 /// A change that this node has followed since its start.
 #[derive(Debug)]
 pub(crate) struct Past {
     name: PolicyName,
     is_temporary: bool,
+    /// See [`OwedBinding`].
+    bound_ms: Option<MeshMs>,
     pub(crate) before: Option<String>,
     pub(crate) heard_ms: WallMs,
 }
@@ -114,7 +126,14 @@ impl PolicyChanges {
                 self.past.remove(oldest);
             }
             let name = (change.pattern.clone(), change.key.clone());
-            self.past.push_back(Past { name, is_temporary, before: change.before.clone(), heard_ms });
+            let bound_ms = change.binding.as_ref().map(|it| it.bound_ms);
+            self.past.push_back(Past {
+                name,
+                is_temporary,
+                bound_ms,
+                before: change.before.clone(),
+                heard_ms,
+            });
         }
         changes.sort_by_key(|change| change.owed_from.is_none());
         self.extend(changes);
@@ -138,6 +157,11 @@ impl PolicyChanges {
     /// The change by which a policy has got its present value here.
     pub(crate) fn last_of(&self, pattern: &str, key: &str) -> Option<&Past> {
         self.past.iter().rfind(|it| it.name.0 == pattern && it.name.1 == key)
+    }
+
+    /// Whether this node has had the binding that was made at this time.
+    pub(crate) fn has_followed(&self, pattern: &str, key: &str, bound_ms: MeshMs) -> bool {
+        self.past.iter().any(|it| it.bound_ms == Some(bound_ms) && it.name.0 == pattern && it.name.1 == key)
     }
 
     /// Take the `dates` of the changes that wait for one, and return those changes. A command that only repeats a value says
@@ -180,6 +204,7 @@ impl PolicyChanges {
             key: name.1.clone(),
             before: next.before.clone(),
             set_ms: made.wall.as_mesh_assuming_no_skew(),
+            binding: None,
             owed_from: Some(made),
             is_dated: true,
             followed_by_ms: Some(next.heard_ms.plus(CLOCKS_APART_MS)),
@@ -246,6 +271,7 @@ mod tests {
             key: key.into(),
             before: None,
             set_ms: MeshMs(6),
+            binding: None,
             owed_from: owed_from_ms.map(|ms| Moment { node: Default::default(), wall: WallMs(ms) }),
             is_dated: owed_from_ms.is_none(),
             followed_by_ms: None,

@@ -8,7 +8,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -16,8 +16,11 @@ use bruit_broker::{Admit, Charge, Staging, Ticket};
 use bruit_delivery::Signal;
 use bruit_gossip::{Deletion, Name, View};
 use bruit_journal::admission::Refused;
-use bruit_policy::amqp::{Binding, Bindings};
-use bruit_wire::TopicName;
+use bruit_policy::amqp::{
+    Binding, Bindings,
+    former::{DELETED, pattern_of},
+};
+use bruit_wire::{MeshMs, TopicName};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -34,10 +37,40 @@ pub struct Link {
     pub target: TopicName,
     pub binding: Binding,
     queue: TopicName,
-    /// The exchange with its last deletion, since the next one ends the link.
-    exchange: Option<(Name, Deletion)>,
+    exchange: Option<Exchange>,
     since: Instant,
+    /// When its binding was removed. It is still owed what other nodes have accepted before.
+    until: OnceLock<Instant>,
     on_gap: OnGap,
+}
+
+/// The exchange of a link, with its last deletions: the next one ends the link.
+struct Exchange {
+    name: Name,
+    deletion: Deletion,
+    /// The pattern and time of [`DELETED`], which stands for the deletion of the topic while that has to wait.
+    pattern: String,
+    marked_ms: Option<MeshMs>,
+}
+
+/// How long ago a message was published.
+#[derive(Clone, Copy)]
+pub(super) struct Age {
+    least: Duration,
+    greatest: Duration,
+}
+
+impl Age {
+    /// A message that was held up for longer is one of a batch that spans this much.
+    const STEP: Duration = Duration::from_secs(1);
+    /// A message that seems to be younger was not held up: that may be a mere difference of clocks.
+    const PROMPT: Duration = Duration::from_millis(250);
+
+    /// From what its node has `told`, and for how long that seems to have been `under_way`.
+    pub(super) fn of(told: Duration, under_way: Duration) -> Self {
+        let sum = told.saturating_add(under_way);
+        Self { least: told, greatest: if sum < Self::PROMPT { told } else { sum.saturating_add(Self::STEP) } }
+    }
 }
 
 /// The links of each target.
@@ -73,31 +106,68 @@ impl Link {
     /// The link by which a queue gets what is published to its own name.
     pub fn direct(queue: &TopicName, on_gap: OnGap) -> Self {
         let (target, queue) = (queue.clone(), queue.clone());
-        Self { target, binding: Binding::Any, queue, exchange: None, since: Instant::now(), on_gap }
+        Self {
+            target,
+            binding: Binding::Any,
+            queue,
+            exchange: None,
+            since: Instant::now(),
+            until: OnceLock::new(),
+            on_gap,
+        }
     }
 
     /// Another link of the same queue, for a binding to an exchange.
     pub fn bound(&self, view: &View, exchange: &TopicName, binding: Binding) -> Self {
         let name = Name::topic(exchange.clone());
-        let deletion = view.last_deletion(&name);
+        let (deletion, pattern) = (view.last_deletion(&name), pattern_of(exchange.as_str()));
+        let marked_ms = view.policy(&pattern, DELETED).map(|it| it.set_ms);
         Self {
             target: bruit_wire::amqp::bound_at(view.me().bits(), exchange),
             binding,
             queue: self.queue.clone(),
-            exchange: Some((name, deletion)),
+            exchange: Some(Exchange { name, deletion, pattern, marked_ms }),
+            until: OnceLock::new(),
             since: Instant::now(),
             on_gap: Arc::clone(&self.on_gap),
         }
     }
 
-    /// Whether its exchange has not been deleted since it was made.
-    pub fn holds(&self, view: &View) -> bool {
-        self.exchange.as_ref().is_none_or(|(name, known)| view.last_deletion(name) <= *known)
+    /// Note that its binding has been removed.
+    pub fn end(&self) {
+        self.until.get_or_init(Instant::now);
     }
 
-    /// A message that was held up must not reach a queue that was bound after its publish: it may be a command.
-    fn is_owed(&self, view: &View, age: Duration) -> bool {
-        self.since.elapsed() >= age && self.holds(view)
+    /// How long ago that was.
+    pub fn ended(&self) -> Option<Duration> {
+        self.until.get().map(Instant::elapsed)
+    }
+
+    /// Whether it has not ended, and its exchange has not been deleted since it was made.
+    pub fn holds(&self, view: &View) -> bool {
+        self.until.get().is_none()
+            && self.exchange.as_ref().is_none_or(|it| it.has_topic(view) && it.deleted_ms(view).is_none())
+    }
+
+    /// Whether it was there when a message of this `age` was published. One that was held up must not reach a queue that was
+    /// bound later: it may be a command.
+    fn is_owed(&self, view: &View, now: MeshMs, age: Age) -> bool {
+        let deleted = self.exchange.as_ref().and_then(|it| it.deleted_ms(view));
+        let ended = self.ended().max(deleted.map(|at| Duration::from_millis(now.since(at))));
+        self.since.elapsed() >= age.least
+            && ended.is_none_or(|ended| ended < age.greatest)
+            && self.exchange.as_ref().is_none_or(|it| it.has_topic(view))
+    }
+}
+
+impl Exchange {
+    fn has_topic(&self, view: &View) -> bool {
+        view.last_deletion(&self.name) <= self.deletion
+    }
+
+    /// When it was deleted, if its topic has stayed.
+    fn deleted_ms(&self, view: &View) -> Option<MeshMs> {
+        view.policy(&self.pattern, DELETED).map(|it| it.set_ms).filter(|at| Some(*at) > self.marked_ms)
     }
 }
 
@@ -129,19 +199,29 @@ impl PublishRouter {
         links.get(target).is_some_and(|it| it.all.iter().any(|Entry(link)| link.holds(&view)))
     }
 
+    /// Whether any queue may still be owed messages of a target, although its link has ended.
+    pub fn has_ended_links(&self, target: &TopicName) -> bool {
+        self.links
+            .0
+            .lock()
+            .get(target)
+            .is_some_and(|it| it.all.iter().any(|Entry(link)| link.ended().is_some()))
+    }
+
     /// The queues that want messages of this `age`, each with their places. A queue gets a message once, however many links fit.
     fn wanting(
         &self,
         targets: &Targets,
         messages: &[Message<'_>],
-        age: Duration,
+        age: Age,
     ) -> BTreeMap<TopicName, (OnGap, BTreeSet<usize>)> {
         let (links, view) = (self.links.0.lock(), self.mesh.view());
+        let now = self.broker.clock().mesh_ms();
         let mut queues = BTreeMap::<_, (_, BTreeSet<_>)>::new();
         for (target, places) in targets {
             let Some(OfTarget { index, .. }) = links.get(target) else { continue };
             for (place, (content, _)) in places.iter().filter_map(|at| Some((*at, messages.get(*at)?))) {
-                for Entry(link) in index.fitting(content.headers).filter(|it| it.0.is_owed(&view, age)) {
+                for Entry(link) in index.fitting(content.headers).filter(|it| it.0.is_owed(&view, now, age)) {
                     let first = || (Arc::clone(&link.on_gap), BTreeSet::new());
                     queues.entry(link.queue.clone()).or_insert_with(first).1.insert(place);
                 }
@@ -151,12 +231,7 @@ impl PublishRouter {
     }
 
     /// What [`receive`](Self::receive) has said, for a publish that comes a second time.
-    pub(super) fn receive_again(
-        &self,
-        targets: &Targets,
-        messages: &[Message<'_>],
-        age: Duration,
-    ) -> Received {
+    pub(super) fn receive_again(&self, targets: &Targets, messages: &[Message<'_>], age: Age) -> Received {
         let taken = self.wanting(targets, messages, age).into_values().flat_map(|(_, places)| places);
         Received { taken: taken.collect(), ..Received::default() }
     }
@@ -166,7 +241,7 @@ impl PublishRouter {
         &self,
         targets: &Targets,
         messages: &[Message<'_>],
-        age: Duration,
+        age: Age,
         signal: Option<&Arc<Signal>>,
     ) -> Received {
         let timestamp = self.broker.clock().timestamp();
@@ -202,8 +277,9 @@ impl PublishRouter {
 
     /// End the queues that may have wanted a message of a target, which was published `age` ago and is gone.
     pub(super) fn note_gap(&self, target: &TopicName, age: Duration, why: &str) {
-        let view = self.mesh.view();
+        let (view, now) = (self.mesh.view(), self.broker.clock().mesh_ms());
+        let age = Age::of(age, Duration::ZERO);
         let all = self.links.0.lock().get(target).map(|it| it.all.clone()).unwrap_or_default();
-        all.iter().filter(|it| it.0.is_owed(&view, age)).for_each(|it| (it.0.on_gap)(why));
+        all.iter().filter(|it| it.0.is_owed(&view, now, age)).for_each(|it| (it.0.on_gap)(why));
     }
 }

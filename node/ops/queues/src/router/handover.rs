@@ -14,7 +14,7 @@ use std::{
 use bruit_broker::millis;
 use bruit_gossip::{MemberState, NodeId, Peer};
 use bruit_journal::admission::Refused;
-use bruit_wire::{TopicName, refusal::Code};
+use bruit_wire::{MeshMs, TopicName, refusal::Code};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,11 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Message, Pending, PublishRouter, exclusive::Targets, owned::Owned};
+use super::{
+    Message, Pending, PublishRouter,
+    exclusive::{Age, Targets},
+    owned::Owned,
+};
 
 /// Where a node takes [deliveries](PublishRouter::take_handover).
 pub const HANDOVER_PATH: &str = "/amqp/handover";
@@ -96,6 +100,8 @@ struct Request {
     /// Times are ages in ms, since the two clocks may differ.
     missed: Vec<(TopicName, u64)>,
     publishes: Vec<Publish>,
+    /// When the ages were taken. It tells roughly how long the request was under way.
+    made_ms: MeshMs,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -140,7 +146,7 @@ impl Outbox {
         }
     }
 
-    fn request(&self, from: NodeId, start: u64) -> Request {
+    fn request(&self, from: NodeId, start: u64, made_ms: MeshMs) -> Request {
         let mut bytes = 0;
         let fitting = self.waiting.iter().take_while(|it| {
             bytes += it.bytes();
@@ -153,7 +159,7 @@ impl Outbox {
             messages: Arc::clone(&it.messages),
         });
         let missed = self.missed.iter().map(|(target, at)| (target.clone(), millis(at.elapsed())));
-        Request { from, missed: missed.collect(), publishes: publishes.collect() }
+        Request { from, missed: missed.collect(), publishes: publishes.collect(), made_ms }
     }
 
     /// Take off what the node has confirmed. `missed` is what the request was made from.
@@ -191,7 +197,7 @@ impl PublishRouter {
         pending: &mut Pending,
     ) {
         if let Some(targets) = parts.remove(&self.mesh.node_id()) {
-            let received = self.receive(&targets, messages, age, signal);
+            let received = self.receive(&targets, messages, Age::of(age, Duration::ZERO), signal);
             pending.tickets.extend(received.tickets);
             pending.note_taken(received.refused.map_or(Ok(received.taken), Err));
         }
@@ -289,13 +295,12 @@ impl PublishRouter {
 
     /// Return whether the peer has responded.
     async fn send_once(&self, peer: Peer) -> bool {
-        let made = self
-            .handovers
-            .sending
-            .lock()
-            .outboxes
-            .get(&peer.id)
-            .map(|outbox| (outbox.request(self.mesh.node_id(), self.start), outbox.missed.clone()));
+        let made = self.handovers.sending.lock().outboxes.get(&peer.id).map(|outbox| {
+            (
+                outbox.request(self.mesh.node_id(), self.start, self.broker.clock().mesh_ms()),
+                outbox.missed.clone(),
+            )
+        });
         let Some((request, missed)) = made else { return false };
         let bytes = request.publishes.iter().map(|it| it.messages.bytes()).sum::<usize>();
         let (questions, timeout) = (self.mesh.questions(), TIMEOUT + Duration::from_micros(bytes as u64));
@@ -311,11 +316,12 @@ impl PublishRouter {
 
     /// Store what another node has sent to [`HANDOVER_PATH`], and return the response. `None` if the request is malformed.
     pub async fn take_handover(&self, request: &[u8]) -> Option<Bytes> {
-        let Request { from, missed, publishes } = postcard::from_bytes(request).ok()?;
+        let Request { from, missed, publishes, made_ms } = postcard::from_bytes(request).ok()?;
         if !publishes.iter().all(|it| it.messages.is_whole()) {
             return None;
         }
         self.broker.intake().wait_for_room().await;
+        let under_way = Duration::from_millis(self.broker.clock().mesh_ms().since(made_ms));
         for (target, age) in missed {
             let why = "it has missed messages while its node was cut off";
             self.note_gap(&target, Duration::from_millis(age), why);
@@ -323,7 +329,7 @@ impl PublishRouter {
 
         let (mut tickets, mut response) = (BTreeSet::new(), Response::new());
         for Publish { serial, age, targets, messages } in &publishes {
-            let (messages, age) = (messages.messages(), Duration::from_millis(*age));
+            let (messages, age) = (messages.messages(), Age::of(Duration::from_millis(*age), under_way));
             let received = match self.is_new(from, *serial) {
                 true => self.receive(targets, &messages, age, None),
                 false => self.receive_again(targets, &messages, age),
@@ -383,7 +389,7 @@ mod tests {
         outbox.give_up();
         assert_eq!(first.try_recv(), Ok(Ok(BTreeSet::new())));
 
-        let (request, missed) = (outbox.request(NodeId::new(1), 0), outbox.missed.clone());
+        let (request, missed) = (outbox.request(NodeId::new(1), 0, MeshMs(0)), outbox.missed.clone());
         assert_eq!((request.missed[0].0.as_str(), request.publishes.len()), ("old", 1));
         outbox.confirm(&request, vec![Ok([0].into())], &missed);
         assert_eq!((outbox.missed.len(), outbox.waiting.len(), outbox.bytes), (0, 0, 0));
@@ -393,7 +399,7 @@ mod tests {
     fn a_response_confirms_nothing_that_came_or_went_since_its_request() {
         let mut outbox = Outbox::default();
         push(&mut outbox, 1, "sent", KEPT_MAX);
-        let (request, missed) = (outbox.request(NodeId::new(1), 0), outbox.missed.clone());
+        let (request, missed) = (outbox.request(NodeId::new(1), 0, MeshMs(0)), outbox.missed.clone());
         push(&mut outbox, 2, "later", 10);
         outbox.give_up();
         outbox.confirm(&request, vec![Ok([0].into())], &missed);

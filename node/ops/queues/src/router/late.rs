@@ -2,7 +2,7 @@
 //!
 //! Publishers do not wait for that, and nothing is noted for each message. Once the node hears of such [routes](LateRoutes), it
 //! reads their sources back from the journal. Each message is copied to the topics that it reaches now, and did not reach then.
-//! A restart in between begins anew, and repeats some.
+//! A restart in between begins anew, and repeats some. A binding of AMQP gets its copies even if it has been removed since.
 //!
 //! Two kinds of publishes would not be in this node's journal:
 //!
@@ -24,11 +24,12 @@ use std::{
 use bruit_broker::{Admit, Topic};
 use bruit_cluster::LateRoutes;
 use bruit_env::LogThrottle;
+use bruit_gossip::Name;
 use bruit_journal::{admission::Refused, ranges::RangeSet};
-use bruit_policy::{Policies, Policy};
+use bruit_policy::{Policies, Policy, Route, amqp::former::FormerBinding};
 use bruit_wire::{
-    TopicName,
-    amqp::Kind,
+    MeshMs, TopicName,
+    amqp::{self, Kind},
     nsq::{Content, MessageView},
 };
 use parking_lot::Mutex;
@@ -87,7 +88,7 @@ struct Recent {
 
 /// Late routes, and the messages of each source that have yet to be looked at.
 struct CatchUp {
-    routes: LateRoutes,
+    routes: Arc<LateRoutes>,
     sources: Vec<(Arc<Topic>, Range<u64>)>,
 }
 
@@ -163,7 +164,7 @@ impl PublishRouter {
         with_backlog.for_each(|topic| self.late.note_kept(topic.name()));
 
         let mut current = None;
-        let mut missed_until = i64::MIN;
+        let mut latest = None;
         loop {
             let shown = self.mesh.views_shown();
             self.make_kept_history().await;
@@ -172,13 +173,13 @@ impl PublishRouter {
                 if current.is_none()
                     && let Some(routes) = self.mesh.policies().late_routes(&configured)
                 {
-                    missed_until = routes.followed_at();
+                    let routes = Arc::clone(latest.insert(Arc::new(routes)));
                     current = Some(self.begin_catch_up(routes).await);
                 }
                 if let Some(catch_up) = current.take() {
                     current = self.catch_up(catch_up).await;
                 }
-                self.route_recent(missed_until).await;
+                self.route_recent(latest.as_deref()).await;
             }
 
             let is_idle =
@@ -194,7 +195,7 @@ impl PublishRouter {
         }
     }
 
-    async fn begin_catch_up(&self, routes: LateRoutes) -> CatchUp {
+    async fn begin_catch_up(&self, routes: Arc<LateRoutes>) -> CatchUp {
         self.flush().await;
         let mut sources = Vec::new();
         for topic in self.broker.topics() {
@@ -257,11 +258,13 @@ impl PublishRouter {
         // A timestamp from before the clock was set back may be in the future, or only seem to be after the change.
         let clock = self.broker.clock();
         let now = clock.timestamp();
-        let applied = |(_, it): &(u64, MessageView<'_>)| {
+        let earliest = |(_, it): &(u64, MessageView<'_>)| {
             let is_early = it.timestamp > now
                 || (it.timestamp > routes.followed_at() && clock.was_shown_early(it.timestamp / 1_000_000));
-            routes.applied_at(if is_early { 0 } else { it.timestamp })
+            if is_early { 0 } else { it.timestamp }
         };
+        let applied = |it: &(u64, MessageView<'_>)| routes.applied_at(earliest(it));
+        let missed = |it: &(u64, MessageView<'_>)| routes.bindings_missed_at(earliest(it)).count();
         // An exclusive queue gets only what was published after it was bound, so each batch needs an age.
         let is_exchange = Kind::of(topic.name().as_str()) == Some(Kind::Exchange);
         let second = |(_, it): &(u64, MessageView<'_>)| is_exchange.then_some(it.timestamp / 1_000_000_000);
@@ -269,8 +272,10 @@ impl PublishRouter {
         for alike in stored.chunk_by(|one, next| {
             applied(one).map(std::ptr::from_ref) == applied(next).map(std::ptr::from_ref)
                 && second(one) == second(next)
+                && missed(one) == missed(next)
         }) {
             let Some(before) = applied(&alike[0]) else { continue };
+            let due = self.policies_due(routes, earliest(&alike[0]));
             let messages = Vec::from_iter(alike.iter().map(|(sequence, it)| {
                 (
                     Content { headers: it.headers, body: it.body },
@@ -281,10 +286,10 @@ impl PublishRouter {
                 Marks::of_late_copies(topic.name(), &messages, alike.iter().map(|(_, it)| &it.id[..]));
             let messages = marks.on(&messages);
 
-            let most = self.most_at_once(topic.name(), &messages);
+            let most = self.most_at_once(&due, topic.name(), &messages);
             for (messages, stored) in messages.chunks(most).zip(alike.chunks(most)) {
                 let (count, routed) = self
-                    .copy_missed(topic.name(), messages, before, stored[stored.len() - 1].1.timestamp)
+                    .copy_missed(topic.name(), messages, [before, &due], stored[stored.len() - 1].1.timestamp)
                     .await?;
                 copies += count;
                 // A new node has stored them only because it did not know of `store=off` either.
@@ -301,27 +306,54 @@ impl PublishRouter {
         Ok(copies)
     }
 
-    /// How many of these messages can be routed together without exceeding the limit on copies.
-    fn most_at_once(&self, source: &TopicName, messages: &[Message<'_>]) -> usize {
+    /// Today's policies, with the bindings that a publish with this timestamp has missed and that have been removed since.
+    fn policies_due(&self, routes: &LateRoutes, timestamp: i64) -> Arc<Policies> {
         let policies = self.broker.policies();
+        let owed =
+            routes.bindings_missed_at(timestamp).filter(|it| !self.has_lost_target(&it.route, it.bound_ms));
+
+        let mut of_source = BTreeMap::<&str, BTreeMap<_, _>>::new();
+        let mut has_removed = false;
+        for FormerBinding { route, .. } in owed {
+            let in_force =
+                || policies.naming(&route.pattern).map(|it| ((&it.pattern, &it.key), it)).collect();
+            let all = of_source.entry(&route.pattern).or_insert_with(in_force);
+            has_removed |= all.insert((&route.pattern, &route.key), route).is_none();
+        }
+        if !has_removed {
+            return Arc::clone(&policies);
+        }
+        let changed =
+            of_source.into_iter().map(|(source, all)| (source, all.into_values().cloned().collect()));
+        Arc::new(policies.with_topics(changed))
+    }
+
+    /// Whether the target of a binding has been deleted since that was made. Its successor is owed nothing.
+    pub fn has_lost_target(&self, binding: &Policy, bound_ms: MeshMs) -> bool {
+        let queue = |route: Route| Name::channel(route.target, amqp::channel());
+        Route::of(binding).is_ok_and(|route| bound_ms <= self.mesh.view().last_deletion(&queue(route)).ms())
+    }
+
+    /// How many of these messages can be routed together without exceeding the limit on copies.
+    fn most_at_once(&self, policies: &Policies, source: &TopicName, messages: &[Message<'_>]) -> usize {
         let mut most = messages.len().max(1);
-        while most > 1 && messages.chunks(most).any(|chunk| self.reach(&policies, source, chunk).is_err()) {
+        while most > 1 && messages.chunks(most).any(|chunk| self.reach(policies, source, chunk).is_err()) {
             most /= 2;
         }
         most
     }
 
-    /// Store messages in the topics that they reach now, and did not reach by the routes `before`. Return the number of copies,
-    /// and how many of the messages, from the first on, are in any target then. `latest` is the timestamp of the last one.
+    /// Store messages in the topics that they reach by the routes that are `due`, and did not by those `before`. Return the
+    /// number of copies, and how many of the messages, from the first on, are in any target then. `latest` is the timestamp
+    /// of the last one.
     async fn copy_missed(
         self: &Arc<Self>,
         source: &TopicName,
         messages: &[Message<'_>],
-        before: &Policies,
+        [before, due]: [&Policies; 2],
         latest: i64,
     ) -> Result<(usize, usize), Refused> {
-        let policies = self.broker.policies();
-        let mut reached = self.reach(&policies, source, messages)?;
+        let mut reached = self.reach(due, source, messages)?;
         let routed = unrouted(&reached).first().copied().unwrap_or(messages.len());
         let earlier =
             before.route_within(source, messages.iter().map(|(content, _)| *content), |_| false, usize::MAX);
@@ -353,16 +385,16 @@ impl PublishRouter {
         Duration::from_millis(by_wall.saturating_sub(clock.set_forward_within(by_wall)).min(clock.now()))
     }
 
-    /// Route the publishes in memory that came up to the timestamp `missed_until`, and forget those that are old.
-    async fn route_recent(self: &Arc<Self>, missed_until: i64) {
+    /// Route the publishes in memory that have missed the `latest` routes, and forget those that are old.
+    async fn route_recent(self: &Arc<Self>, latest: Option<&LateRoutes>) {
         loop {
             let Some(oldest) = self.late.recent.lock().publishes.front().cloned() else { return };
-            if oldest.timestamp <= missed_until {
+            if let Some(routes) = latest.filter(|it| oldest.timestamp <= it.followed_at()) {
                 if let Err(why) = self
                     .copy_missed(
                         &oldest.source,
                         &oldest.messages.messages(),
-                        &oldest.policies,
+                        [&oldest.policies, &self.policies_due(routes, oldest.timestamp)],
                         oldest.timestamp,
                     )
                     .await

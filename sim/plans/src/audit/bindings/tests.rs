@@ -63,9 +63,9 @@ fn an_unbind_ends_the_debt_when_it_is_sent_and_a_later_bind_renews_it() {
 }
 
 #[test]
-fn an_unbind_excuses_earlier_publishes_only_at_a_node_that_never_heard_of_the_binding() {
+fn an_unbind_excuses_earlier_publishes_only_at_a_node_that_had_yet_to_join() {
     let between = |bound, unbound| BoundQueue { unbinds: vec![request(1, unbound)], ..lasting(bound) };
-    assert!(passes(CUT, between(40, 70)));
+    assert!(!passes(CUT, between(40, 70)));
     assert!(!passes(CUT, between(10, 70)) && !passes(CUT, between(40, 101)));
     assert!(!passes("'30s partition n3 for 60s'", between(40, 70)));
 

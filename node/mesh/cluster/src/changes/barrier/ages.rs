@@ -32,6 +32,9 @@ use crate::{
 
 /// Note that policies have just been set here, each given by its pattern and key. The view has to show them.
 pub(crate) fn note_own<'a>(changes: &Changes, policies: impl Iterator<Item = (&'a str, &'a str)>) {
+    // The removal of a route needs no date. A retraction has the stamp of the route, which would then count as followed in time.
+    let view = changes.core.view();
+    let policies = policies.filter(|(pattern, key)| !is_route(key) || view.policy(pattern, key).is_some());
     let dates = policies.map(|(pattern, key)| {
         let stamp = changes.core.state.lock().mesh.policy_changed_ms(pattern, key);
         ((pattern.to_owned(), key.to_owned()), Dates { changes: Vec::from_iter(stamp), made: None })

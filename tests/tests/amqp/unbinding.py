@@ -1,0 +1,122 @@
+"""A binding is owed what was confirmed while it stood, even by a node that hears of it only after its removal."""
+
+import signal
+import time
+import unittest
+
+from amqp_case import AmqpCase, bodies, bound_queue, new_exchange, new_queue, wait_until_whole
+from harness import until
+
+
+def kept(node):
+    """The policies that stand for removed bindings and exchanges."""
+    return [it for it in node.get("/policies")["policies"] if it["key"].startswith(("amqp-unbound", "amqp-deleted", "amqp-unused"))]
+
+
+def confirm(channel, key, body, exchange=""):
+    """Publish without `mandatory`: the node may know of no binding."""
+    channel.outcomes.clear()
+    channel.post(key, body, exchange)
+    channel.wait("it is confirmed", lambda: channel.outcomes)
+    assert channel.outcomes[0].name == "basic.ack"
+
+
+class Apart(AmqpCase):
+    """Two nodes take turns at running, so that neither hears of the other."""
+
+    def again(self, node):
+        node = node.again()
+        self.addCleanup(node.crash)
+        return node
+
+    def test_lasting_queues(self):
+        binder, publisher = self.mesh(2, "--copies=1")
+        channel = self.channel(binder)
+        names = ["known", "unbound", "deleted", "auto-delete", "replaced"]
+        for name in names:
+            new_exchange(channel, "fanout", name=name, auto_delete=name == "auto-delete")
+            new_queue(channel, name=name)
+        channel.call("queue.bind", queue="known", exchange="known")
+        publisher.stop()
+        for name in names[1:]:
+            channel.call("queue.bind", queue=name, exchange=name)
+        binder.stop()
+
+        publisher = self.again(publisher)
+        for name in names:
+            confirm(self.channel(publisher), "", b"owed", exchange=name)
+        publisher.stop()
+
+        binder = self.again(binder)
+        channel = self.channel(binder)
+        for name in ("known", "unbound", "auto-delete", "replaced"):
+            channel.call("queue.unbind", queue=name, exchange=name)
+        channel.call("exchange.delete", exchange="deleted")
+        channel.call("queue.delete", queue="replaced")
+        new_queue(channel, name="replaced")
+        binder.stop()
+
+        publisher = self.again(publisher)
+        time.sleep(5)  # Longer than clocks may differ unnoticed.
+        confirm(self.channel(publisher), "", b"too late", exchange="unbound")
+        binder = self.again(binder)
+        binder.post(f"/mesh/join?peer={publisher.gossip}")
+        channel = self.channel(binder)
+        until("the records and marks are gone", lambda: binder.alive() == 2 and not kept(binder), timeout=120)
+
+        got = {name: bodies(channel.take_all(name)) for name in names}
+        self.assertEqual(got, {**dict.fromkeys(names, [b"owed"]), "replaced": []})
+        for node in (binder, publisher):
+            until("the topics are gone", lambda: not {"amq.x.deleted", "amq.x.auto-delete"} & set(node.get("/topics")["topics"]))  # noqa: B023
+
+
+class Together(AmqpCase):
+    def test_a_whole_mesh_keeps_nothing_and_a_member_that_is_away_repeats_nothing(self):
+        nodes = self.mesh(3)
+        here, there = map(self.channel, nodes[:2])
+        for is_whole in (True, False):
+            exchange = new_exchange(here, "fanout")
+            queue = bound_queue(here, exchange)
+            confirm(there, "", b"bound", exchange=exchange)
+            here.call("queue.unbind", queue=queue, exchange=exchange)
+            confirm(there, "", b"unbound", exchange=exchange)
+            here.call("exchange.delete", exchange=exchange)
+            self.assertEqual(not kept(nodes[0]), is_whole)
+            if is_whole:
+                nodes[2].stop()
+
+        nodes[2] = nodes[2].again()
+        self.addCleanup(nodes[2].crash)
+        nodes[2].post(f"/mesh/join?peer={nodes[0].gossip}")
+        until("nothing is kept", lambda: not kept(nodes[0]), timeout=120)
+        self.assertEqual(bodies(here.take_all(queue)), [b"bound"])
+
+    def test_an_exclusive_queue_gets_what_was_held_up_but_nothing_later(self):
+        nodes = self.mesh(3)
+        owner, publisher = self.channel(nodes[2]), self.channel(nodes[1])
+        queue = new_queue(owner, name="", exclusive=True)
+        got = owner.consume(queue)
+        for name in ("unbound", "deleted"):
+            owner.call("queue.bind", queue=queue, exchange=new_exchange(owner, "fanout", name=name))
+
+        # The first waits in the socket, and the others behind it at their publisher's node.
+        nodes[2].send_signal(signal.SIGSTOP)
+        confirm(publisher, queue, b"first")
+        for name in ("unbound", "deleted"):
+            confirm(publisher, "", name.encode(), exchange=name)
+        nodes[1].send_signal(signal.SIGSTOP)
+        nodes[2].send_signal(signal.SIGCONT)
+        owner.call("queue.unbind", queue=queue, exchange="unbound")
+        owner.call("exchange.delete", exchange="deleted")
+        nodes[1].send_signal(signal.SIGCONT)
+        self.assertEqual(bodies(owner.receive(got, 3)), [b"first", b"unbound", b"deleted"])
+
+        wait_until_whole(nodes)
+        other = self.channel(nodes[2])
+        bound_queue(other, new_exchange(other, "fanout", name="deleted"), name="", exclusive=True)
+        for name in ("unbound", "deleted"):
+            confirm(publisher, "", b"too late", exchange=name)
+        self.exactly(owner, got, 3)
+
+
+unittest.main()
