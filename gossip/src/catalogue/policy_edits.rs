@@ -101,7 +101,8 @@ impl Note<'_> {
 
     /// Apart from its stamp, such a note counts like an empty one.
     pub(super) fn is_expiring_retraction(&self) -> bool {
-        self.retracted_at().is_some() && self.value[RETRACTED.len()..].starts_with(EXPIRING_FROM)
+        let is_marked = self.value.strip_prefix(RETRACTED).is_some_and(|it| it.starts_with(EXPIRING_FROM));
+        is_marked && self.retracted_at().is_some()
     }
 
     /// When a policy was retracted, if its note says so.

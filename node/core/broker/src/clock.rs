@@ -194,10 +194,11 @@ impl Clock {
         ended.filter_map(|pair| u64::try_from(ahead - pair[0].ahead).ok()).max().unwrap_or(0)
     }
 
-    /// Whether the wall clock has shown this time before it was set back. Such a stamp may be older than it seems.
+    /// Whether the wall clock has shown this time before it was set back, if only for a while. Such a stamp may be older than it seems.
     pub fn was_shown_early(&self, time_ms: i64) -> bool {
-        let (_, ahead, steps) = self.steps();
-        steps.windows(2).filter(|pair| pair[0].ahead > ahead).any(|pair| {
+        let (_, _, steps) = self.steps();
+        let was_set_back = |at: usize| steps[at + 1..].iter().any(|later| later.ahead < steps[at].ahead);
+        steps.windows(2).enumerate().filter(|(at, _)| was_set_back(*at)).any(|(_, pair)| {
             // A step is noticed some time after it was made.
             let first = pair[0].since.max(0).saturating_sub_unsigned(TOLERANCE);
             (first..=pair[1].since).contains(&time_ms.saturating_sub(pair[0].ahead))

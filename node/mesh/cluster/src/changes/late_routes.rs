@@ -43,6 +43,12 @@ impl LateRoutes {
         self.bindings.iter().filter(move |(_, until)| timestamp <= *until).map(|(binding, _)| binding)
     }
 
+    /// Whether a publish with this timestamp has missed all of them.
+    pub fn has_missed_all(&self, timestamp: i64) -> bool {
+        let first = self.periods.first().map(|(until, _)| until);
+        first.into_iter().chain(self.bindings.iter().map(|(_, until)| until)).all(|until| timestamp <= *until)
+    }
+
     /// The timestamp from which on no publish has missed any.
     pub fn followed_at(&self) -> i64 {
         self.periods.last().map_or(0, |(until, _)| *until)

@@ -260,7 +260,7 @@ impl PublishRouter {
         let now = clock.timestamp();
         let earliest = |(_, it): &(u64, MessageView<'_>)| {
             let is_early = it.timestamp > now
-                || (it.timestamp > routes.followed_at() && clock.was_shown_early(it.timestamp / 1_000_000));
+                || (!routes.has_missed_all(it.timestamp) && clock.was_shown_early(it.timestamp / 1_000_000));
             if is_early { 0 } else { it.timestamp }
         };
         let applied = |it: &(u64, MessageView<'_>)| routes.applied_at(earliest(it));
