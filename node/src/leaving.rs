@@ -25,6 +25,7 @@ use bruit_replication::{
     Replication, Stop,
     drain::{self, Leaving, Then},
 };
+use bruit_watch::watch::Watch;
 use tokio::time::{Instant, timeout};
 
 use crate::declarer::Declarer;
@@ -78,13 +79,12 @@ impl Drop for Resume {
 }
 
 impl Deliveries {
-    /// Begin to deliver, and have `replication` hand the deliveries over before the node leaves the mesh.
+    /// Begin to deliver.
     pub(crate) fn start(
         config: &Config,
         env: &Env,
         broker: &Arc<Broker>,
         mesh: &MeshHandle,
-        replication: &Replication,
         exiting: &Exiting,
     ) -> Self {
         let relays = Relays::start(config, env, broker, mesh, exiting.clone());
@@ -94,7 +94,7 @@ impl Deliveries {
         let declarer = Arc::new(Declarer::default());
         let pushes =
             Pushes::start(config, Some(Arc::clone(&declarer) as _), env, broker, mesh, &pulls, exiting);
-        let deliveries = Self {
+        Self {
             broker: Arc::clone(broker),
             relays,
             pulls,
@@ -105,11 +105,14 @@ impl Deliveries {
             mesh: mesh.clone(),
             exiting: exiting.clone(),
             patience: config.stop_timeout,
-        };
+        }
+    }
 
-        let leaving = deliveries.clone();
-        replication.before_leaving(Box::new(move |then| leaving.clone().leave(then)));
-        deliveries
+    /// Have `replication` hand over the deliveries, and the counts of the `watch`, before the node leaves the mesh.
+    pub(crate) fn hand_over_before_leaving(&self, replication: &Replication, watch: &Arc<Watch>) {
+        // The watch holds the replication.
+        let (deliveries, watch) = (self.clone(), Arc::downgrade(watch));
+        replication.before_leaving(Box::new(move |then| deliveries.clone().leave(then, watch.upgrade())));
     }
 
     /// Push no more, and wait for the running jobs. Everything else goes on meanwhile: a job may publish its result.
@@ -127,7 +130,7 @@ impl Deliveries {
     }
 
     /// The same for a node that leaves the mesh. If it goes on alone, it delivers again once the result is dropped.
-    fn leave(self, then: Then) -> BoxFut<'static, Leaving> {
+    fn leave(self, then: Then, watch: Option<Arc<Watch>>) -> BoxFut<'static, Leaving> {
         Box::pin(async move {
             if then == Then::Stops {
                 self.finish_jobs().await;
@@ -142,6 +145,9 @@ impl Deliveries {
 
             // The replicas have to have the leases before they take over.
             drain::flush_before_leaving(&self.broker).await;
+            if let Some(watch) = watch {
+                watch.hand_on_counts().await;
+            }
             Box::new((held, resume)) as Leaving
         })
     }

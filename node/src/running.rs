@@ -278,10 +278,10 @@ pub(crate) async fn start(
     let replication = replication.await.map_err(unreadable)?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
     let homes = Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);
-    let deliveries = Deliveries::start(&config, &env, &broker, &mesh, &replication, &exiting);
+    let deliveries = Deliveries::start(&config, &env, &broker, &mesh, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
-    let (config, pushes) = (Arc::new(config), &deliveries.pushes);
-    let watch = Watch::start(&env, &config, &broker, &mesh, &replication, pushes, exiting.clone());
+    let config = Arc::new(config);
+    let watch = start_watch(&env, &config, &mesh, &replication, &deliveries, &data, &exiting).await;
     let figures = NodeParts {
         started: env.wall.now(),
         started_at: Instant::now(),
@@ -338,6 +338,23 @@ pub(crate) async fn start(
         app: peers,
     };
     Ok((node, says))
+}
+
+/// Start the watch with the counts of earlier processes, and see to it that they are handed on.
+async fn start_watch(
+    env: &Env,
+    config: &Arc<Config>,
+    mesh: &MeshHandle,
+    replication: &Arc<Replication>,
+    deliveries: &Deliveries,
+    data: &DataDirectory,
+    exiting: &Exiting,
+) -> Arc<Watch> {
+    let Deliveries { broker, pushes, .. } = deliveries;
+    let watch = Watch::start(env, config, broker, mesh, replication, pushes, exiting.clone());
+    deliveries.hand_over_before_leaving(replication, &watch);
+    watch.load_counts(data.previous_generation).await;
+    watch
 }
 
 /// Open what checks tokens, if the node has any.
@@ -441,7 +458,8 @@ impl Running {
             };
         homes.parted().await;
         if !died {
-            queues.node().watch.note_stop();
+            node.watch.note_stop();
+            tokio::join!(biased; node.watch.hand_on_counts(), node.watch.save_counts());
         }
         mesh_exit.tell();
         // Gossip runs on another thread. A peer that found the port closed before the goodbye came would report a crash.

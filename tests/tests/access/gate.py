@@ -43,7 +43,7 @@ CHANGES = """POST /pub, POST /mpub, POST /topic/create, POST /topic/delete, POST
     POST /publish/check, POST /pull, POST /ack, POST /nack, POST /extend, POST /unsubscribe, POST /read, GET /messages, GET /messages/find,
     GET /messages/errors, POST /messages/finish, POST /messages/cancel, POST /messages/promote, POST /messages/give, GET /mesh/messages,
     POST /policies/set, POST /policies/unset, POST /routes/add, POST /routes/remove, POST /mesh/join, POST /mesh/leave, POST /mesh/forget,
-    POST /mesh/dismiss, POST /mesh/buffers, POST /mesh/drain, POST /mesh/log_level, POST /mesh/disconnect, POST /mesh/keys,
+    POST /mesh/dismiss, POST /mesh/buffers, POST /mesh/drain, POST /mesh/log_level, POST /mesh/disconnect, POST /mesh/keys, POST /ui/counts,
     SQS ReceiveMessage, SQS SendMessage, SQS SendMessageBatch, SQS DeleteMessage, SQS DeleteMessageBatch, SQS ChangeMessageVisibility,
     SQS ChangeMessageVisibilityBatch, SQS CreateQueue, SQS DeleteQueue, SQS PurgeQueue, SQS SetQueueAttributes, SQS TagQueue,
     SQS UntagQueue, SQS StartMessageMoveTask, SQS CancelMessageMoveTask"""

@@ -57,7 +57,7 @@ fn the_setting_holds_in_a_failover_and_a_drain() {
     fill(&mesh[0], "t", 10);
     wait::until("the replica has them", || kept(&mesh[1], &owner) == 10);
     destroy(&mut mesh[0]);
-    doctor_says(&mesh[1], 5, "serves its 10 unread messages");
+    doctor_says(&mesh[1], 5, "serves its 10 unfinished messages");
     mesh[1].http().post_ok("/mesh/drain", "");
     doctor_says(&mesh[1], 5, "10 unread messages with too few copies");
     assert!(copies(&mesh[1])["holders"].as_array().unwrap().is_empty());
@@ -94,7 +94,7 @@ fn last_of_region() -> (Mesh, String, BTreeSet<String>) {
     wait::until("the replica has them", || kept(&mesh[1], &owner) == 10);
     mesh.iter().for_each(|node| node.wait_for_producers("t", &[mesh[0].tcp_address().port()].into()));
     destroy(&mut mesh[0]);
-    doctor_says(&mesh[2], 5, "serves its 10 unread messages");
+    doctor_says(&mesh[2], 5, "serves its 10 unfinished messages");
     (mesh, owner, bodies)
 }
 

@@ -168,6 +168,8 @@ pub struct Queue {
     pub timeout_count: u64,
     pub redelivery_count: u64,
     pub done_count: u64,
+    /// Those of `done_count` that consumers have finished.
+    pub acknowledged_count: u64,
     pub expired_count: u64,
     pub dropped_count: u64,
     /// Those of `dropped_count` that had used up their attempts.

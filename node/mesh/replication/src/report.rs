@@ -107,7 +107,7 @@ impl Replication {
                 None if may_be_only_here => messages,
                 None => 0,
             };
-            shown.push(Owner { node, host: host(&view, node), messages, handed_out: risk.is_some() });
+            shown.push(Owner { node, host: self.host(node), messages, handed_out: risk.is_some() });
         }
 
         ReplicationReport {
@@ -165,12 +165,16 @@ impl Replication {
             streams.filter(|it| it.owner == view.me() && matches!(it.share, Share::Extra(_)) == are_extra);
         let reports = own.map(|stream| ReplicaReport {
             node: stream.peer.id,
-            host: host(&view, stream.peer.id),
+            host: self.host(stream.peer.id),
             complete: control.is_complete(stream),
         });
         let mut reports: Vec<ReplicaReport> = reports.collect();
         reports.sort_by_key(|report| report.node);
         reports
+    }
+
+    fn host(&self, node: NodeId) -> String {
+        self.mesh.members().host(node).unwrap_or_default()
     }
 
     /// Whether another node has everything that this one has taken.
@@ -225,11 +229,6 @@ impl Replication {
             );
         }
     }
-}
-
-fn host(view: &View, node: NodeId) -> String {
-    let about = view.member(node).and_then(|member| member.about.as_ref());
-    about.map_or_else(String::new, |about| about.hostname.clone())
 }
 
 impl ReplicationReport {

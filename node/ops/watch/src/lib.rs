@@ -3,4 +3,5 @@
 //! [`watch`] measures rates and decides what is wrong. [`events`] records what happens.
 
 pub mod events;
+mod namesakes;
 pub mod watch;

@@ -224,6 +224,7 @@ fn bruit() -> Vec<Route> {
         get("/health/safe", Read, probes::safe).takes(&[text("ignore_away")]),
         get("/ui/", Anyone, ui::page).lenient(),
         get("/ui/data", Screen, ui::data).or_own(Own::Listed),
+        post("/ui/counts", Admin, ui::counts).unaudited(),
         post("/ui/login", Anyone, ui::login).lenient(),
         post("/ui/logout", Anyone, ui::logout).lenient(),
         get("/ui/{*file}", Anyone, ui::file).lenient(),

@@ -113,6 +113,11 @@ impl Channel {
         ]
     }
 
+    /// Messages that consumers have finished since the start. Those that were emptied or skipped are not among them.
+    pub fn acknowledged(&self) -> u64 {
+        self.state.lock().queue.acknowledged_count
+    }
+
     /// Messages that the channel is not done with.
     pub fn unfinished(&self) -> u64 {
         let state = self.state.lock();

@@ -31,6 +31,7 @@ impl Queue {
         for range in &finished {
             self.complete_range(range.start, range.end, 0, None);
             self.done_count += range.end - range.start;
+            self.acknowledged_count += range.end - range.start;
         }
         finished
     }

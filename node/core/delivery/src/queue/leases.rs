@@ -185,6 +185,7 @@ impl Queue {
             Outcome::Finish => {
                 self.finish_ranges(&ranges, None, tail);
                 self.done_count += ranges.count();
+                self.acknowledged_count += ranges.count();
             }
             Outcome::Extend { lease } => {
                 self.take_out(&ranges, tail);

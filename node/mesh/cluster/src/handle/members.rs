@@ -115,6 +115,16 @@ impl Members<'_> {
         self.mesh.core.hosts.label(node)
     }
 
+    /// The host of a member, or of one that has gone while this node was running.
+    pub fn host(&self, node: NodeId) -> Option<String> {
+        self.mesh.core.hosts.of(node)
+    }
+
+    /// The zone of one that has gone.
+    pub fn former_zone(&self, node: NodeId) -> Option<String> {
+        self.mesh.core.hosts.former_zone(node)
+    }
+
     /// Whether this node was told to leave the mesh. Others may still answer it.
     pub fn has_left(&self) -> bool {
         self.mesh.membership.has_left()

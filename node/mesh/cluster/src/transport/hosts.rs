@@ -14,7 +14,13 @@ const FORMER_MAX: usize = 1024;
 pub(crate) struct Hosts {
     views: watch::Receiver<Arc<View>>,
     /// The latest last.
-    former: Mutex<VecDeque<(NodeId, String)>>,
+    former: Mutex<VecDeque<Former>>,
+}
+
+struct Former {
+    node: NodeId,
+    host: String,
+    zone: String,
 }
 
 impl Hosts {
@@ -26,7 +32,10 @@ impl Hosts {
     pub(crate) fn keep_former(&self, old: &View, new: &View) {
         let mut former = self.former.lock();
         let lost = old.members().iter().map(|it| it.peer.id).filter(|node| host_in(new, *node).is_none());
-        former.extend(lost.filter_map(|node| Some((node, host_in(old, node)?.to_owned()))));
+        former.extend(lost.filter_map(|node| {
+            let zone = old.member(node)?.about.as_ref()?.topology_zone.clone();
+            Some(Former { node, host: host_in(old, node)?.to_owned(), zone })
+        }));
 
         let excess = former.len().saturating_sub(FORMER_MAX);
         former.drain(..excess);
@@ -36,8 +45,12 @@ impl Hosts {
     pub(crate) fn of(&self, node: NodeId) -> Option<String> {
         let view = Arc::clone(&self.views.borrow());
         let former = self.former.lock();
-        let remembered = || former.iter().rfind(|(id, _)| *id == node).map(|(_, host)| host.as_str());
+        let remembered = || former.iter().rfind(|it| it.node == node).map(|it| it.host.as_str());
         Some(host_in(&view, node).or_else(remembered)?.replace(char::is_control, ""))
+    }
+
+    pub(crate) fn former_zone(&self, node: NodeId) -> Option<String> {
+        self.former.lock().iter().rfind(|it| it.node == node).map(|it| it.zone.clone())
     }
 
     /// See [`Members::label`](crate::Members::label).

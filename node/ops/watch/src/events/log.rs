@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 
 use super::event::{Event, LATEST, newest};
+use crate::namesakes::Whereabouts;
 
 /// Most events that wait to be written. Beyond it the oldest are dropped.
 const UNWRITTEN_MAX: usize = 1000;
@@ -58,16 +59,18 @@ impl EventLog {
         log
     }
 
-    /// How events name a member: by its host, plus its HTTP port if it shares the host.
+    /// How events name a member: by its host, and what tells it from others of that name.
     pub(crate) fn name_of(&self, member: &Member) -> String {
-        let NodeName { node, host } = NodeName::of(member);
-        let is_twin = |other: &Member| {
-            other.peer.id != node && other.about.as_ref().is_some_and(|about| about.hostname == host)
+        let (host, view) = (NodeName::of(member).host, self.mesh.view());
+        let whereabouts = |it: &Member| Whereabouts {
+            id: it.peer.id.to_string(),
+            address: Some(it.peer.gossip.ip()),
+            port: it.about.as_ref().map_or(0, |about| about.http_port),
         };
-        match member.about.as_ref().filter(|_| self.mesh.view().members().iter().any(is_twin)) {
-            Some(about) => format!("{host}:{}", about.http_port),
-            None => host,
-        }
+        let is_namesake = |it: &&Member| it.about.as_ref().is_some_and(|about| about.hostname == host);
+        // One that has vanished may have left its place to a successor, which needs no telling apart.
+        let all = view.members().iter().filter(is_namesake).filter(|it| it.peer.gossip != member.peer.gossip);
+        whereabouts(member).name(&host, &Vec::from_iter(all.map(whereabouts)))
     }
 
     /// The name of the node with this id, or of this node. One that is no member is named as in the log.

@@ -3,9 +3,6 @@
 //! All series have one shape: 360 steps of 10 s, then 288 of 5 min, on the grid of the wall clock, so that those of
 //! several nodes add up step by step. A series begins when its value first differs from 0, and goes on as it was while nobody
 //! notes it, so idle queues cost nothing.
-//!
-//! Their values are rounded. So a series of published or finished messages also has their exact number for each quarter of an
-//! hour: the day of every time zone begins with one.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +15,7 @@ const COARSE: u64 = 288;
 /// Fine steps in a coarse one.
 const FOLD: u64 = 30;
 pub(super) const DAY_STEPS: u64 = COARSE * FOLD;
-/// Fine steps in a quarter of an hour, and how many quarters are counted. A day can have 25 hours.
-const QUARTER: u64 = 90;
-const QUARTERS: u64 = 104;
-/// Most series. With 1.4 KB each, or 1.8 KB with counts, they take 21 MiB.
+/// Most series. With 1.4 KB each, they take 16 MiB.
 const SERIES_MAX: usize = 12_000;
 
 /// The number of the series with what waits at the whole node, without dead letters.
@@ -32,7 +26,7 @@ pub(crate) const BACKLOG: u64 = u64::MAX;
 pub(crate) enum Measure {
     /// Messages published per second.
     Published,
-    /// Messages finished per second. Those that have died, expired or were dropped are not.
+    /// Messages that consumers have finished, per second.
     Finished,
     /// Messages that wait.
     Waiting,
@@ -76,8 +70,6 @@ pub(super) struct Series {
     end: u64,
     fine: Box<[u16; FINE as usize]>,
     coarse: Box<[u16; COARSE as usize]>,
-    /// Each quarter of an hour up to that of `end`.
-    counts: Option<Box<[u32; QUARTERS as usize]>>,
 }
 
 impl ChartRange {
@@ -137,27 +129,7 @@ impl Charts {
         }
     }
 
-    /// Count the messages of the current step, once their rate has been noted.
-    pub(super) fn count(&mut self, number: u64, measure: Measure, messages: u64) {
-        if let Some(series) = self.series.get_mut(&(number, measure)).filter(|_| messages > 0) {
-            let counts = series.counts.get_or_insert_with(|| Box::new([0; QUARTERS as usize]));
-            let count = &mut counts[(quarter_of(self.step) % QUARTERS) as usize];
-            *count = count.saturating_add(u32::try_from(messages).unwrap_or(u32::MAX));
-        }
-    }
-
-    /// The messages that were counted from the first full quarter of an hour after `since_ms` on.
-    pub(super) fn count_since(&self, number: u64, measure: Measure, since_ms: u64) -> u64 {
-        let Some(Series { counts: Some(counts), end, .. }) = self.series.get(&(number, measure)) else {
-            return 0;
-        };
-        let last = quarter_of(*end);
-        let first = since_ms.div_ceil(QUARTER * STEP_MS).max((last + 1).saturating_sub(QUARTERS));
-        (first..=last).map(|quarter| u64::from(counts[(quarter % QUARTERS) as usize])).sum()
-    }
-
     /// Add the past of a channel whose failover has `ended` to that of this node's own, or the outage would vanish from the charts.
-    /// Its counts are not passed on, since a wall remembers those.
     pub(super) fn pass_on(&mut self, ended: u64, heir: u64) {
         for measure in [Measure::Finished, Measure::Waiting, Measure::Failed, Measure::Died] {
             if let Some(past) = self.series.remove(&(ended, measure)) {
@@ -237,7 +209,7 @@ impl Charts {
 impl Series {
     pub(super) fn new(step: u64) -> Self {
         let (fine, coarse) = (Box::new([0; FINE as usize]), Box::new([0; COARSE as usize]));
-        Self { began: step, moved: step, end: step, fine, coarse, counts: None }
+        Self { began: step, moved: step, end: step, fine, coarse }
     }
 
     /// Whether a series can go on from the `last` step to the `next`, or the clock has jumped.
@@ -272,9 +244,6 @@ impl Series {
     }
 
     pub(super) fn note(&mut self, step: u64, value: f64) {
-        if let Some(counts) = &mut self.counts {
-            (quarter_of(self.end) + 1..=quarter_of(step)).for_each(|it| counts[(it % QUARTERS) as usize] = 0);
-        }
         let (before, value) = (self.fine[(self.end % FINE) as usize], pack(value));
         // Steps at which nothing moved, or the node did not run.
         for missed in self.end + 1..step {
@@ -312,11 +281,6 @@ impl Series {
             _ => (from..=to).map(|step| self.fine(step)).sum::<f32>() / width as f32,
         }
     }
-}
-
-/// The quarter of an hour in which the messages of a step came. They are measured at its end.
-const fn quarter_of(step: u64) -> u64 {
-    step.saturating_sub(1) / QUARTER
 }
 
 /// The upper half of an `f32`, rounded: at most 0.4 % off, which is less than the width of a line.
@@ -388,19 +352,6 @@ mod tests {
         assert!(near(chart[144], 300.0) && near(chart[287], 300.0), "{chart:?}");
         let hour = charts.read(7, Measure::Waiting, ChartRange::Hour, NOON / STEP_MS + 8_639);
         assert!(hour.len() == 120 && hour.iter().all(|value| near(*value, 300.0)));
-    }
-
-    #[test]
-    fn messages_are_counted_exactly_from_any_midnight() {
-        let mut charts = Charts::default();
-        for step in 1..=2 * DAY_STEPS {
-            charts.begin(NOON + step * STEP_MS);
-            charts.note(7, Measure::Published, 100.1);
-            charts.count(7, Measure::Published, 1001);
-        }
-        let since =
-            |quarters: u64| charts.count_since(7, Measure::Published, NOON + quarters * QUARTER * STEP_MS);
-        assert_eq!([92, 191, 192].map(since), [100, 1, 0].map(|quarters| quarters * QUARTER * 1001));
     }
 
     #[test]

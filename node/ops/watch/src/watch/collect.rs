@@ -5,6 +5,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::UNIX_EPOCH};
 use bruit_broker::{Channel, Topic, millis};
 use bruit_delivery::{client::ClientStats, dead_letters::dead_letter_channel};
 use bruit_gossip::View;
+use bruit_journal::admission::Refused;
 use bruit_policy::Trait as PolicyTrait;
 use bruit_pull::Queue;
 use bruit_wire::{ChannelName, amqp::is_exclusive, compress::Compression};
@@ -31,6 +32,8 @@ const TROUBLED_BROADCASTS: usize = 3;
 const CLIENTS_MAX: usize = 1000;
 /// Most consumers per channel in a report of several.
 const SLOWEST: usize = 3;
+/// Most consumers per channel in the report of a single topic, whose flow names their hosts.
+const IN_FLOW: usize = 12;
 
 impl Watch {
     /// This node's part of a screen. With the sums, topics and clients of a `team`, it still has to be [restricted](NodeReport::restrict).
@@ -91,9 +94,9 @@ impl Watch {
 
     /// Whether what is searched for occurs in the name of a topic, in its AMQP name, or in that of one of its channels.
     pub fn finds(&self, ReportQuery { find, .. }: &ReportQuery, view: &View, topic: &str) -> bool {
-        topic.contains(find)
-            || view.channels(topic).iter().any(|name| name.as_str().contains(find))
-            || self.amqp_name(topic).is_some_and(|name| name.contains(find))
+        is_found(topic, find)
+            || view.channels(topic).iter().any(|name| is_found(name.as_str(), find))
+            || self.amqp_name(topic).is_some_and(|name| is_found(&name, find))
     }
 
     pub(super) fn host(&self) -> HostFigures {
@@ -107,7 +110,10 @@ impl Watch {
         };
         let full = self.broker.intake().full_channels().into_iter();
         let unsure_ms = standing.unsure_for(self.broker.clock().now());
-        let charted_ms = Some(self.charts.lock().whole_ms(self.now_ms()));
+        let charted_ms = self.charts.lock().whole_ms(self.now_ms());
+        let has_charted_all = charted_ms + STEP_MS >= millis(self.started.elapsed());
+        // A drain refuses publishes on purpose.
+        let is_fault = |why: &String| *why != Refused::Draining.to_string();
         HostFigures {
             unsure_ms: unsure_ms.filter(|_| has_policy(PolicyTrait::WaitsForTrust)),
             held_by_clock_ms: standing.clock_ahead.filter(|_| has_policy(PolicyTrait::GoesByClock)),
@@ -118,13 +124,14 @@ impl Watch {
                 .map(|(waited, why)| (waited.as_millis() as u64, why)),
             unreachable: self.unreachable(),
             uptime_s: self.started.elapsed().as_secs(),
-            charted_ms,
+            charted_ms: Some(charted_ms),
+            is_new: has_charted_all && self.is_first_process.get() == Some(&true),
             lacks_rates: !rates.are_known(),
             journal_bytes: journal.bytes,
             free_bytes: rates.free_bytes,
             used_bytes: rates.used_bytes,
             min_free_bytes: self.config.journal.min_free_bytes,
-            refusing: journal.refusing.or_else(|| ailment.clone().filter(|_| !is_stalled)),
+            refusing: journal.refusing.or_else(|| ailment.clone().filter(|_| !is_stalled)).filter(is_fault),
             disk_fault: ailment.filter(|_| is_stalled),
             placement: Some(self.replication.placement()),
             paused_pushes: self.pushes.paused(),
@@ -208,7 +215,7 @@ impl Watch {
                     ChannelName::new(name).ok().and_then(|own| dead_letter_channel(topic.name(), &own));
                 channels.retain(|one| one.name().as_str() == name || Some(one.name()) == dead.as_ref());
             }
-            None if is_alone => channels.retain(|channel| channel.name().as_str().contains(&wanted.find)),
+            None if is_alone => channels.retain(|channel| is_found(channel.name().as_str(), &wanted.find)),
             None => {}
         }
         // These become one row, and must not crowd out the others.
@@ -235,7 +242,7 @@ impl Watch {
             let workers =
                 if with_workers.insert(queue.clone()) { self.callers.rows(Some(queue)) } else { Vec::new() };
             let is_busy = figures.in_flight > 0 || self.rates.lock().failed.contains(&channel.number());
-            let is_listed = is_busy || wanted.channel.is_some() || !workers.is_empty();
+            let is_listed = is_busy || is_alone || wanted.channel.is_some() || !workers.is_empty();
             let mut clients = if is_listed { self.consumers(&row.topic, channel) } else { Vec::new() };
             if clients.iter().any(ClientRow::is_for_workers) {
                 // The channel knows all workers as that one consumer.
@@ -264,7 +271,11 @@ impl Watch {
     ) -> ChannelScreen {
         clients.sort_by_key(|it| Reverse((!it.is_for_workers(), it.fails, it.takes_ms.unwrap_or(u64::MAX))));
         let failing = clients.iter().filter(|client| client.fails && !client.is_for_workers()).count() as u64;
-        clients.truncate(if wanted.channel.is_some() { CLIENTS_MAX } else { SLOWEST });
+        clients.truncate(match (&wanted.channel, wanted.topics.len()) {
+            (Some(_), _) => CLIENTS_MAX,
+            (None, 1) => IN_FLOW,
+            (None, _) => SLOWEST,
+        });
         let charts = self.charts.lock();
         let read = |measure| charts.read(number, measure, wanted.range, wanted.until);
         let (finished, waited) = match wanted.topics.len() {
@@ -356,4 +367,9 @@ impl Watch {
             ..ClientRow::default()
         }
     }
+}
+
+/// Whether what is searched for occurs in a name, in any case.
+fn is_found(name: &str, find: &str) -> bool {
+    find.is_empty() || name.to_lowercase().contains(&find.to_lowercase())
 }

@@ -1,6 +1,9 @@
 //! What only the map and the wall need of a node: the rates of its links, and a tile for each of a few queues.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bruit_broker::Topic;
 use bruit_delivery::dead_letters::is_dead_letter_channel;
@@ -16,6 +19,7 @@ use super::{
     report::{NodeReport, ReportQuery},
     rows::add_series,
     snapshot::{NodeRow, chosen_pasts},
+    tally::id_prefix,
     team::Team,
     tiles::{Links, Tile, Tiles},
 };
@@ -59,7 +63,10 @@ impl Watch {
     ) {
         if extras.links && team.is_none() {
             let rates = Arc::clone(&self.rates.lock());
+            let served = report.copies.owners.iter().filter(|owner| owner.handed_out);
+            let zones = served.filter_map(|it| Some((it.node, self.mesh.members().former_zone(it.node)?)));
             report.links = Some(Links {
+                zones: zones.collect(),
                 copied_per_s: rates.copied_per_s as f32,
                 delivered_per_s: rates
                     .relayed
@@ -73,66 +80,42 @@ impl Watch {
             return;
         }
 
-        let mut tiles = Tiles { counted_from_ms: self.counted_from_ms(), ..Tiles::default() };
-        for queue in
-            extras.queues.iter().take(TILES_MAX).filter(|it| team.is_none_or(|team| team.sees_queue(it)))
-        {
+        let mut tiles = Tiles { since_ms: extras.since_ms, ..Tiles::default() };
+        let queues =
+            extras.queues.iter().take(TILES_MAX).filter(|it| team.is_none_or(|team| team.sees_queue(it)));
+        for queue in queues.clone() {
             let (topic, channel) = split_queue(queue);
             for log in self.served(Some(&[topic.to_owned()])) {
-                if let Some(part) = self.tile(&log, channel, (wanted, extras.since_ms), team) {
+                self.count(&log);
+                if let Some(part) = self.tile(&log, channel, wanted, team) {
                     tiles.queues.entry(queue.clone()).or_default().add(part);
                 }
             }
         }
+        self.add_counts(&mut tiles, queues);
         report.tiles = Some(tiles);
     }
 
-    /// Since when this node has counted, and no neighbour's count has ended. That one may be forgotten, and so in no list.
-    fn counted_from_ms(&self) -> u64 {
-        let (now_ms, view) = (self.now_ms(), self.mesh.view());
-        let own = (now_ms - self.charts.lock().whole_ms(now_ms)).max(self.started_ms);
-        self.pasts.lock().last_end_ms(|life| self.has_ended(&view, life)).map_or(own, |end| end.max(own))
-    }
-
     /// The part of one log in the tile of its topic, or of a `channel`.
-    fn tile(
-        &self,
-        log: &Topic,
-        channel: &str,
-        (wanted, since_ms): (&ReportQuery, u64),
-        team: Option<&Team>,
-    ) -> Option<Tile> {
-        let (number, measure, total, waiting) = if channel.is_empty() {
+    fn tile(&self, log: &Topic, channel: &str, wanted: &ReportQuery, team: Option<&Team>) -> Option<Tile> {
+        let (number, measure, waiting) = if channel.is_empty() {
             let is_counted = |name: &ChannelName| {
                 !is_dead_letter_channel(name)
                     && team.is_none_or(|it| it.owns(log.name().as_str(), name.as_str()))
             };
             let channels = log.channels();
             let depths = channels.iter().filter(|it| is_counted(it.name())).map(|it| it.stats().depth);
-            // A copy has its owner's count.
-            let total = if log.key().is_replica() { 0 } else { log.stats().message_count };
-            (log.number(), Measure::Published, total, log.stats().depth + depths.sum::<u64>())
+            (log.number(), Measure::Published, log.stats().depth + depths.sum::<u64>())
         } else {
             let channel = log.channel(channel)?;
-            let stats = channel.stats();
-            (
-                channel.number(),
-                Measure::Finished,
-                stats.finish_count.saturating_sub(channel.finished_elsewhere()),
-                stats.depth,
-            )
+            (channel.number(), Measure::Finished, channel.stats().depth)
         };
 
-        // A measurement replaces the rates under this lock, so each message is in the charts or beyond the last total.
-        let charts = self.charts.lock();
         let rates = Arc::clone(&self.rates.lock());
-        let counts = if channel.is_empty() { &rates.counts } else { &rates.succeeded };
-        let count = charts.count_since(number, measure, since_ms) + rates.risen(counts, number, total);
-        let counter = format!("{}.{:x}.{number:x}", self.mesh.node_id(), self.started_ms);
         Some(Tile {
-            per_s: counts.rate(number),
-            rates: charts.read(number, measure, wanted.range, wanted.until),
-            counts: BTreeMap::from_iter((count > 0 && total > 0).then_some((counter, count))),
+            per_s: if channel.is_empty() { &rates.counts } else { &rates.succeeded }.rate(number),
+            rates: self.charts.lock().read(number, measure, wanted.range, wanted.until),
+            counts: BTreeMap::new(),
             waiting,
         })
     }
@@ -147,20 +130,37 @@ impl Tiles {
         reports: &mut BTreeMap<NodeId, NodeReport>,
     ) -> Self {
         let mut sum = Self { since_ms: extras.since_ms, ..Self::default() };
-        for node in nodes.iter().filter(|node| node.takes_messages) {
+        let (mut counts, mut cut_off, mut whole) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut unheard = Vec::new();
+        for node in nodes {
             let report = node.id.parse().ok().and_then(|id| reports.get_mut(&id));
-            let counted_from_ms = match report.and_then(|report| report.tiles.take()) {
-                Some(part) => {
-                    part.queues
-                        .into_iter()
-                        .for_each(|(queue, tile)| sum.queues.entry(queue).or_default().add(tile));
-                    part.counted_from_ms
-                }
-                None if node.is_absent() => node.since_ms,
-                None => now_ms,
+            let Some(part) = report.and_then(|report| report.tiles.take()) else {
+                unheard.extend(node.takes_messages.then_some(node));
+                continue;
             };
-            sum.counted_from_ms = sum.counted_from_ms.max(counted_from_ms);
+            part.queues.into_iter().for_each(|(queue, tile)| sum.queues.entry(queue).or_default().add(tile));
+            if node.takes_messages {
+                sum.counted_from_ms = sum.counted_from_ms.max(part.counted_from_ms);
+            }
+            counts.extend(part.counts);
+            cut_off.extend(part.cut_off);
+            whole.extend(part.whole);
         }
+        for (queue, counts) in counts {
+            if let Some(tile) = sum.queues.get_mut(&queue) {
+                tile.add_counts(counts);
+            }
+        }
+
+        let has_handed_on = |node: &NodeRow| {
+            let prefix = node.id.parse().map(|id| id_prefix((id, node.generation)));
+            prefix.is_ok_and(|prefix| whole.iter().any(|process: &String| process.starts_with(&prefix)))
+        };
+        let unheard = unheard.into_iter().filter(|node| !has_handed_on(node));
+        let gaps = unheard.map(|node| if node.is_absent() { node.since_ms } else { now_ms });
+        let ends = cut_off.into_iter().filter(|(process, _)| !whole.contains(process)).map(|(_, end)| end);
+        sum.counted_from_ms = gaps.chain(ends).fold(sum.counted_from_ms, u64::max);
+
         for (queue, lines) in chosen_pasts(nodes, reports).iter().flat_map(|past| &past.queues) {
             sum.queues.get_mut(queue).into_iter().for_each(|tile| add_series(&mut tile.rates, &lines.rates));
         }

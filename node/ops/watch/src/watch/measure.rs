@@ -33,6 +33,7 @@ impl Watch {
             let sample = match last.filter(|last| last.is_settled && !is_full_scan) {
                 Some(last) => *last,
                 None => {
+                    self.count(&topic);
                     let (waiting, dead) = self.sample(&topic, &old, &mut next, &mut noted).await;
                     let (is_settled, is_empty) = (last.is_some(), topic.unfinished() == 0);
                     let sample = Sample { moves, is_settled, is_empty, waiting, dead };
@@ -47,6 +48,7 @@ impl Watch {
             next.count_relayed(&old, node.bits(), total);
         }
         noted.push((BACKLOG, Measure::Waiting, (waiting - dead) as f64));
+        self.count_failovers();
         next.taken_over = self.taken_over_channels();
         let ended = old.taken_over.iter().filter(|(number, _)| !next.taken_over.contains_key(number));
         let own = |queue: &Queue| {
@@ -63,9 +65,6 @@ impl Watch {
         noted.extend(sums.map(|(measure, sum)| (0, measure, sum)));
         for (number, measure, value) in noted {
             charts.note(number, measure, value);
-            if matches!(measure, Measure::Published | Measure::Finished) {
-                charts.count(number, measure, next.messages_at(value));
-            }
         }
         heirs.into_iter().for_each(|(ended, heir)| charts.pass_on(ended, heir));
         charts.end();
@@ -100,8 +99,7 @@ impl Watch {
             let (number, elsewhere, stats) =
                 (channel.number(), channel.finished_elsewhere(), channel.stats());
             next.count(old, number, left(&stats).saturating_sub(elsewhere), is_taken_over);
-            let finished = stats.finish_count.saturating_sub(elsewhere);
-            let (done, died) = next.count_outcomes(old, number, (finished, stats.dead_count));
+            let (done, died) = next.count_outcomes(old, number, (channel.acknowledged(), stats.dead_count));
             noted.push((number, Measure::Finished, done));
             noted.push((number, Measure::Died, died));
             noted.push((number, Measure::Waiting, stats.depth as f64));

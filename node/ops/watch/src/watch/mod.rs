@@ -3,7 +3,7 @@
 //! `measure` samples every queue into `rates` and `charts`. `queues` turns queues into [`rows`], which `rules` diagnose.
 //! `active` keeps sums and the worst rows. `collect` builds a node's [`report`], and [`snapshot`] merges the reports of all nodes. `conditions` says what has to be true
 //! of that, with the help of `lapses` for copies and `members` for absent nodes, and yields [`findings`].
-//! [`extras`] has what only the map and the wall need.
+//! [`extras`] has what only the map and the wall need, and [`counting`] keeps the `tally` of today.
 //! `neighbours` keeps the backlog of a dead node in view, and `pasts` its charts. `searches` asks replicas for what is `sought` of it,
 //! `forgetting` takes it off the lists, `vanished`, `left_behind` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
@@ -22,6 +22,7 @@ pub mod charts;
 mod clones;
 pub mod collect;
 mod conditions;
+pub mod counting;
 pub mod extras;
 pub mod findings;
 mod folding;
@@ -30,6 +31,7 @@ mod incidents;
 pub mod labels;
 mod lapses;
 mod left_behind;
+mod letters;
 mod lone_oks;
 mod measure;
 mod members;
@@ -49,6 +51,7 @@ mod seats;
 mod secrets;
 pub mod snapshot;
 mod sought;
+mod tally;
 pub mod team;
 mod team_snapshot;
 pub mod tiles;
@@ -79,6 +82,7 @@ use self::{
     active::Active,
     callers::Callers,
     charts::{Charts, STEP_MS},
+    counting::{Counting, own_life},
     incidents::Incidents,
     lapses::Onsets,
     membership::Membership,
@@ -107,6 +111,9 @@ pub struct Watch {
     /// Locked before the rates.
     charts: Mutex<Charts>,
     pasts: Mutex<Pasts>,
+    counting: Mutex<Counting>,
+    /// Whether no process has used the data directory before.
+    is_first_process: OnceLock<bool>,
     active: Mutex<Option<Arc<Active>>>,
     /// The topics that had trouble in the last one.
     troubled: Mutex<BTreeSet<String>>,
@@ -153,6 +160,8 @@ impl Watch {
             rates: Mutex::default(),
             charts: Mutex::default(),
             pasts: Mutex::default(),
+            counting: Mutex::new(Counting::new(own_life(&mesh.view()), env.wall_ms(), broker.topics())),
+            is_first_process: OnceLock::new(),
             active: Mutex::default(),
             troubled: Mutex::default(),
             events: EventLog::start(env, config, broker, mesh, exit.clone()),
@@ -197,6 +206,7 @@ impl Watch {
             () = self.follow_restores() => {}
             () = self.save_buffers() => {}
             () = self.share_buffers() => {}
+            () = self.share_counts() => {}
         }
     }
 
@@ -234,6 +244,7 @@ impl Watch {
         loop {
             let (shown, view) = (self.mesh.views_shown(), self.mesh.view());
             self.log_lost_backlogs(&view);
+            self.count_failovers();
             membership.update(self, &view);
             self.mesh.view_after(shown).await;
         }

@@ -93,12 +93,6 @@ impl Pasts {
         }
     }
 
-    /// When the last of the processes that have ended was heard of, if any had messages.
-    pub(super) fn last_end_ms(&self, has_ended: impl Fn(Life) -> bool) -> Option<u64> {
-        let ended = self.0.iter().filter(|(life, record)| has_ended(**life) && !record.queues.is_empty());
-        ended.map(|(_, record)| record.last_step * STEP_MS).max()
-    }
-
     /// The charts of the processes that have ended within the range of a screen, with the queues that `is_shown`.
     pub(super) fn read(
         &self,

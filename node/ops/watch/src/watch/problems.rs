@@ -49,7 +49,9 @@ impl Problems {
             let (topic, channel) = (watch.broker.topic(topic)?, ChannelName::new(channel).ok()?);
             match kind.as_str() {
                 "unread" => topic.channel(channel.as_str()),
-                "dead_letters" => topic.channel(dead_letter_channel(topic.name(), &channel)?.as_str()),
+                "dead_letters" => topic
+                    .channel(dead_letter_channel(topic.name(), &channel)?.as_str())
+                    .or_else(|| topic.channel(channel.as_str())),
                 _ => None,
             }
         });
@@ -103,8 +105,6 @@ impl Watch {
             let Ok(id) = node.id.parse() else { continue };
             if id == view.me() {
                 node.figures = HostFigures { now_ms, ..self.host() };
-                // A drain refuses publishes on purpose, and must not page anybody.
-                node.figures.refusing.take_if(|_| self.broker.intake().is_draining());
                 (node.copies, node.lapses) = (active.copies.clone(), Some(active.lapses.clone()));
             } else if node.is_absent() {
                 node.lost = stranded.iter().find(|(gone, ..)| *gone == id).map_or(0, |(.., held)| *held);

@@ -73,11 +73,6 @@ impl Rates {
         self.seconds.is_some()
     }
 
-    /// By how much one of these `counts` has risen since. Before the first measurement, its total may stem from an earlier process.
-    pub(super) fn risen(&self, counts: &Counts, number: u64, total: u64) -> u64 {
-        self.measured.map_or(0, |_| total.saturating_sub(counts.total(number)))
-    }
-
     /// Begin the next measurement. Unless it is a full scan, it inherits the values of unchanged queues.
     pub(super) fn next(&self, now: Instant, is_full_scan: bool) -> Self {
         let mut next = if is_full_scan { Self::default() } else { self.clone() };
@@ -118,11 +113,6 @@ impl Rates {
     /// Note how many messages have gone to the consumers of another node.
     pub(super) fn count_relayed(&mut self, before: &Self, node: u64, total: u64) {
         self.relayed.note(&before.relayed, self.seconds, node, total);
-    }
-
-    /// How many messages one of this measurement's rates stands for.
-    pub(super) fn messages_at(&self, rate: f64) -> u64 {
-        (rate * self.seconds.unwrap_or_default()).round() as u64
     }
 
     /// Note how many dead letters a channel was given.
@@ -209,15 +199,6 @@ mod tests {
         let mut last = next.next(now + Duration::from_secs(20), false);
         last.answers(&next, 1, &[(10, 600, 6), (11, 1, 3), (12, 81, 9)], 10);
         assert!(last.failing.is_empty() && last.failed.is_empty());
-    }
-
-    #[test]
-    fn what_a_topic_has_from_before_a_restart_is_not_new() {
-        let start = Rates::default();
-        assert_eq!(start.risen(&start.counts, 1, 1001), 0);
-        let mut first = start.next(Instant::now(), true);
-        first.count(&start, 1, 1001, false);
-        assert_eq!((first.risen(&first.counts, 1, 1007), first.risen(&first.counts, 2, 5)), (6, 5));
     }
 
     #[test]

@@ -116,11 +116,13 @@ pub struct Activity {
     pub(crate) change: Option<Change>,
     /// The host that got the request.
     pub node: String,
+    /// The event's sentence, which has its counts and values.
+    pub(crate) text: String,
 }
 
 impl Activity {
-    pub(super) fn of(Event { at_ms, topic, channel, change, host, .. }: Event) -> Option<Self> {
-        change.is_some().then_some(Self { at_ms, topic, channel, change, node: host })
+    pub(super) fn of(Event { at_ms, topic, channel, change, host, text, .. }: Event) -> Option<Self> {
+        change.is_some().then_some(Self { at_ms, topic, channel, change, node: host, text })
     }
 }
 
@@ -129,7 +131,7 @@ impl Activity {
 #[serde(default)]
 pub struct DeadLetters {
     pub topic: String,
-    /// The channel in which they failed.
+    /// The channel in which they failed, or to which they were moved.
     pub channel: String,
     /// The channel that has them now.
     pub(crate) held_in: String,
@@ -213,6 +215,9 @@ pub struct HostFigures {
     pub(crate) uptime_s: u64,
     /// For how long its charts lack nothing. `None` if the node was not asked.
     pub(crate) charted_ms: Option<u64>,
+    /// Whether it has never run before, and has charted everything since its start.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_new: bool,
     /// Whether it has not run for long enough to have rates.
     pub(crate) lacks_rates: bool,
     pub(crate) journal_bytes: u64,
@@ -448,7 +453,8 @@ impl NodeReport {
     pub fn forget_queues(&mut self) {
         self.sums = Sums { connections: self.sums.connections, change_per_s: Some(0.0), ..Sums::default() };
         (self.backlog, self.letters, self.topics) = (Some(Backlog::empty()), Vec::new(), Vec::new());
-        self.tiles.iter_mut().for_each(|tiles| *tiles = Tiles::default());
+        self.tiles.iter_mut().for_each(|tiles| tiles.queues.clear());
+        self.links.iter_mut().for_each(|links| links.waiting = 0);
     }
 }
 
@@ -478,7 +484,7 @@ impl DeadLetters {
     pub(crate) fn merge(all: Vec<Self>, most: usize) -> Vec<Self> {
         let mut merged: BTreeMap<(String, String), Self> = BTreeMap::new();
         for queue in all {
-            let sum = merged.entry((queue.topic.clone(), queue.channel.clone())).or_insert_with(|| Self {
+            let sum = merged.entry((queue.topic.clone(), queue.held_in.clone())).or_insert_with(|| Self {
                 count: 0,
                 before: 0,
                 ..queue.clone()

@@ -17,7 +17,10 @@ use super::{
     rows::{ChannelRow, ClientRow, Place, TopicRow, add_series},
     tiles::Links,
 };
-use crate::events::event::{Event, LATEST, newest, without_repeats};
+use crate::{
+    events::event::{Event, LATEST, newest, without_repeats},
+    namesakes::Whereabouts,
+};
 
 /// What a screen shows, and `/ui/data` answers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -103,7 +106,9 @@ impl TimeAxis {
                 0
             } else {
                 axis.lacks_rates |= node.figures.lacks_rates;
-                now_ms.saturating_sub(node.figures.charted_ms.map_or(up_ms, |ms| ms.min(up_ms)))
+                let charted_ms = node.figures.charted_ms.map_or(up_ms, |ms| ms.min(up_ms));
+                // A new node has had no part in what came before it.
+                if node.figures.is_new { 0 } else { now_ms.saturating_sub(charted_ms) }
             };
             // Its neighbours may have charted its last process.
             let has_ended = node.is_absent() || node.has_answered();
@@ -242,7 +247,7 @@ impl ClientRow {
 
         // Every host has a 127.0.0.1, and our own clients call themselves HOST-PID or HOST:PID.
         let ip = self.host.parse().or_else(|_| self.host.parse().map(|it: SocketAddr| it.ip()));
-        let machine = node.host.split(':').next().unwrap_or_default();
+        let machine = node.host.split([':', '@']).next().unwrap_or_default();
         let pid = self.host.strip_prefix(machine).and_then(|rest| rest.strip_prefix(['-', ':']));
         let is_process = self.agent.starts_with("bruit-") && pid.is_some_and(|it| it.parse::<u32>().is_ok());
         if is_process {
@@ -273,13 +278,17 @@ pub(super) fn chosen_pasts(nodes: &[NodeRow], reports: &BTreeMap<NodeId, NodeRep
     })
 }
 
-/// Nodes that share a host are named with their ports.
+/// Give nodes that share a host name a name of their own.
 pub(super) fn disambiguate(nodes: &mut [NodeRow]) {
-    let mut hosts: BTreeMap<String, usize> = BTreeMap::new();
-    nodes.iter().for_each(|node| *hosts.entry(node.host.clone()).or_default() += 1);
-    for node in nodes.iter_mut().filter(|node| hosts.get(&node.host) > Some(&1)) {
-        let port = node.http.rsplit_once(':').map_or_else(|| node.id.clone(), |(_, port)| port.to_owned());
-        node.host = format!("{}:{port}", node.host);
+    let whereabouts = |node: &NodeRow| Whereabouts {
+        id: node.id.clone(),
+        address: node.gossip.parse().ok().map(|it: SocketAddr| it.ip()),
+        port: node.http.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0),
+    };
+    let mut hosts: BTreeMap<String, Vec<Whereabouts>> = BTreeMap::new();
+    nodes.iter().for_each(|node| hosts.entry(node.host.clone()).or_default().push(whereabouts(node)));
+    for node in nodes {
+        node.host = whereabouts(node).name(&node.host, &hosts[&node.host]);
     }
 }
 
@@ -478,6 +487,8 @@ mod tests {
             (axis.since_ms, axis.whole_from_ms, axis.lacks_counts)
         };
         assert_eq!(axis(&nodes), (400_000, 970_000, false));
+        nodes[1].figures.is_new = true;
+        assert_eq!(axis(&nodes), (400_000, 400_000, false));
         nodes[1].why = "did not respond".into();
         assert_eq!(axis(&nodes), (400_000, 1_000_000, true));
     }
@@ -509,8 +520,8 @@ mod tests {
         assert_eq!((snapshot.topics.len(), topic.channels.len(), topic.channels[0].depth), (1, 1, 12));
         let held: Vec<_> =
             snapshot.nodes.iter().map(|node| node.topic.as_ref().map(|topic| topic.waiting)).collect();
-        assert_eq!(held, [Some(5), None, Some(7)]);
-        assert_eq!(snapshot.nodes[1].lost, 5);
-        assert_eq!(snapshot.nodes[2].host, "h:4153");
+        assert_eq!(held, [Some(7), Some(5), None]);
+        assert_eq!(snapshot.nodes[2].lost, 5);
+        assert_eq!(snapshot.nodes[0].host, "h:4153");
     }
 }

@@ -35,7 +35,7 @@ impl NodeReport {
     /// other teams, so the topics on the screen are all that there is to go by.
     fn sum_own_topics(&mut self) {
         (self.pasts, self.tiles) = Default::default();
-        (self.sums, self.host.charted_ms) = (Sums::default(), Some(0));
+        (self.sums, self.host.charted_ms, self.host.is_new) = (Sums::default(), Some(0), false);
         self.topics.iter().for_each(|row| self.sums.add(&sums_of(row)));
 
         let dead: u64 = self.letters.iter().map(|queue| queue.count).sum();

@@ -1,6 +1,6 @@
 //! The parts of a report that only the map and the wall ask for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_gossip::NodeId;
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,9 @@ pub(crate) struct Links {
     pub(super) delivered_per_s: BTreeMap<NodeId, f32>,
     /// Its backlog, without dead letters.
     pub(super) waiting: u64,
+    /// The zones of the former members whose messages it serves.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) zones: BTreeMap<NodeId, String>,
 }
 
 /// The tiles of one node, or of all.
@@ -28,6 +31,14 @@ pub struct Tiles {
     /// From when on messages were to be counted, and from when on the counts lack nothing.
     pub(super) since_ms: u64,
     pub(super) counted_from_ms: u64,
+    /// One node's counts by queue and process, which the node that asked moves to the tiles. It may lack such a queue itself.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) counts: BTreeMap<String, BTreeMap<String, u64>>,
+    /// The processes of which it has the whole count, and those of which it lacks the end, each with when that was.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) whole: BTreeSet<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) cut_off: BTreeMap<String, u64>,
     /// Always false. A page that the last release has served takes every figure for partial without it.
     pub(super) lacks_nodes: bool,
 }
@@ -39,7 +50,7 @@ pub(super) struct Tile {
     pub(super) per_s: f64,
     #[serde(serialize_with = "brief")]
     pub(super) rates: Vec<f32>,
-    /// How many of those there were in all, by counter. One ends with its process, so only a page that has seen it can keep its part.
+    /// How many of those there were in all, by the process that has counted them.
     pub(super) counts: BTreeMap<String, u64>,
     /// Without dead letters, unless the queue is one of those.
     pub(super) waiting: u64,
@@ -49,7 +60,15 @@ impl Tile {
     pub(super) fn add(&mut self, other: Self) {
         self.per_s += other.per_s;
         add_series(&mut self.rates, &other.rates);
-        self.counts.extend(other.counts);
+        self.add_counts(other.counts);
         self.waiting += other.waiting;
+    }
+
+    /// Several nodes may have the count of a process that has ended. The largest is the latest.
+    pub(super) fn add_counts(&mut self, counts: BTreeMap<String, u64>) {
+        for (process, count) in counts {
+            let known = self.counts.entry(process).or_default();
+            *known = count.max(*known);
+        }
     }
 }

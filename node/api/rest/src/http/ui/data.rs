@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_cluster::ask::{INTERACTIVE, NORMAL, Request, Who};
+use bruit_cluster::ask::{INTERACTIVE, NORMAL, QUESTION_MAX, Request, Who};
 use bruit_gossip::{MemberState, NodeId, View};
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_watch::watch::{
@@ -80,6 +80,10 @@ struct User {
     team: bool,
     /// Whether its token allows nothing but to read figures.
     reads_only: bool,
+    /// Whether it may publish to the topic on the screen.
+    publishes: bool,
+    /// The name of the browser's session; empty if it has none.
+    session: String,
 }
 
 /// How long a snapshot is reused.
@@ -133,7 +137,11 @@ pub(in crate::http) async fn data(call: Call) -> Answer {
         Some(topic) => grant.manages(&topic, query.text("channel").as_deref()),
         None => grant.is_manager(),
     };
+    let publishes = |grant: &Grant| query.text("topic").is_some_and(|topic| grant.may_publish(&topic));
+    let session = call.grant().and(state.front.guard()).and_then(|guard| guard.session_id(&call.request));
     let who = User {
+        publishes: call.is_open() || call.grant().is_some_and(publishes),
+        session: session.map(|id| bruit_gossip::hex::encode(&id)).unwrap_or_default(),
         manages: call.grant().is_some_and(manages),
         team: call.team().is_some(),
         name: call.grant().map(|grant| grant.identity.clone()).unwrap_or_default(),
@@ -151,6 +159,17 @@ pub(in crate::http) async fn data(call: Call) -> Answer {
         backlog: gathered.snapshot.backlog(),
         gathered,
     }))
+}
+
+/// `POST /ui/counts`: another node's counts for the wall.
+pub(in crate::http) async fn counts(call: Call) -> Answer {
+    if !call.is_from_peer() {
+        return Err(ApiError::invalid("only nodes of the mesh send counts".to_owned()));
+    }
+    let body = call.body(QUESTION_MAX, &reply::BODY_TOO_BIG).await?;
+    let invalid = |error| ApiError::invalid(format!("these are no counts: {error}"));
+    call.state.watch.keep_tallies(serde_json::from_slice(&body).map_err(invalid)?);
+    Ok(reply::empty())
 }
 
 fn states(view: &View) -> States {

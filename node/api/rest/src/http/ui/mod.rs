@@ -7,7 +7,7 @@ mod files;
 mod login;
 
 pub(super) use self::{
-    data::{SnapshotCache, data, hazards},
+    data::{SnapshotCache, counts, data, hazards},
     files::{file, lead, page},
     login::{login, logout},
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bruit_wire::human::{bytes, count, span};
+use bruit_wire::human::{bytes, counted, span};
 
 use super::{Outcome, messages::incidents};
 use crate::watch::{
@@ -42,8 +42,9 @@ fn is_walled_in(mesh: &Snapshot, node: &NodeRow) -> bool {
 
 pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
     for node in mesh.absent() {
-        let served = serving(mesh, &node.id)
-            .map(|(host, messages)| format!(" {host} serves its {} unread messages.", count(messages)));
+        let served = serving(mesh, &node.id).map(|(host, messages)| {
+            format!(" {host} serves its {}.", counted(messages, "unfinished message"))
+        });
         let (served, age) = (served.unwrap_or_default(), Some(mesh.age(node)));
         let is_going = node.temporary_ms.filter(|limit| mesh.age(node) < limit + FORGETTING_MS);
         if let Some(why) = bruit_gossip::too_old(&node.version).filter(|_| node.state == "down") {
