@@ -79,6 +79,12 @@ export const whole = (hosts, headers) =>
     return nodes.filter(({ why, copies }) => !why && copies.have >= Math.min(hosts.length, copies.wanted)).length === hosts.length
   })
 
+/** A zone in which it is about noon, so that no midnight falls into the test. */
+export function noonZone() {
+  const hours = new Date().getUTCHours() - 12
+  return `Etc/GMT${hours < 0 ? '' : '+'}${hours}`
+}
+
 let chromium
 const failures = []
 

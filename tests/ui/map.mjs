@@ -1,6 +1,7 @@
 // The map and a topic's flow in a real browser, on nodes that die and return: `BRUIT_BIN=... node map.mjs few|zones|many`.
 
 import assert from 'node:assert/strict'
+import { hostname } from 'node:os'
 import { Host, examine, open, run, shows, until, whole } from './fleet.mjs'
 import { consumer, producer } from './nsq.mjs'
 
@@ -74,7 +75,8 @@ async function few() {
   const flow = await open(first, 'topics/orders')
   await shows(flow, '.flow .box.warn', /billing[\d., k]+ waiting.*at web-2/)
   await shows(flow, '.flow .sources li', /web-3[1-9]/)
-  await shows(flow, '.flow .targets li', /^[1-9].*mail.*[1-9][\d.,]*\/sweb-31 consumer/)
+  await shows(flow, '.flow .targets li', /^[1-9].*mail.*[1-9][\d.,]*\/s.+1 consumer/)
+  await shows(flow, '.flow .targets li li', hostname())
   await shows(flow, '.flow .targets li', /^route [1-9].*audit[1-9].* published/)
   await examine(flow, 'flow')
   await flow.setViewportSize(PHONE)
@@ -157,8 +159,8 @@ async function among(count, kind) {
   await dying.kill()
   await shows(page, STORY, /web-5 is down\. web-\d+ serves its messages: 4,000 left/)
   await shows(page, STORY, `at ${full.name}`)
-  await shows(page, STORY, 'web-6 is draining')
-  await shows(page, '.map .card', kind === 'cell' ? /web-5 in fra-2× Down/ : /web-5× Down/)
+  await shows(page, STORY, /web-6 is drain(ing|ed)/)
+  await shows(page, '.map .card.bad', kind === 'cell' ? /web-5 in fra-2× Down/ : /web-5× Down/)
   await assertKept(page, kind, before)
   assert.ok((await page.locator('.map .arrow').count()) <= 30)
   await examine(page, `${count}-failover`)

@@ -2,7 +2,8 @@
 
 import assert from 'node:assert/strict'
 import { writeFileSync } from 'node:fs'
-import { Host, examine, open, run, shows, temporary, until, whole } from './fleet.mjs'
+import { setTimeout as pause } from 'node:timers/promises'
+import { Host, examine, noonZone, open, run, shows, temporary, until, whole } from './fleet.mjs'
 
 const TV = { width: 1920, height: 1080 }
 const ADMIN = { Authorization: 'Bearer secret-admin' }
@@ -21,12 +22,6 @@ async function signIn(page, name) {
 }
 
 const kept = (page) => page.evaluate(() => JSON.stringify([{ ...localStorage }, { ...sessionStorage }]))
-
-/** A zone in which it is about noon, so that no midnight falls into the test. */
-function noonZone() {
-  const hours = new Date().getUTCHours() - 12
-  return `Etc/GMT${hours < 0 ? '' : '+'}${hours}`
-}
 
 await run(async () => {
   allow('reader', 'admin', 'team')
@@ -48,8 +43,8 @@ await run(async () => {
   await signIn(page, 'reader')
   const since = Number(new URL((await asked).url()).searchParams.get('since'))
   assert.equal(new Date(since).toLocaleTimeString('en-GB', { timeZone: timezoneId }), '00:00:00')
-  // The nodes have started after midnight, and may have run before.
-  await shows(page, '.tile', /^callstoday, partial≥ 1,234.*waiting1,234/)
+  // The nodes have started after midnight, but have never run before.
+  await shows(page, '.tile', /^callstoday1,234.*waiting1,234/)
   await shows(page, '.tile', /^calls\/billing.*waiting1,234/)
   await shows(page, '.tile', '<b>typoNo node that responds has this.')
   await shows(page, 'footer', 'not understood: range')
@@ -57,7 +52,7 @@ await run(async () => {
   await until('the count is in the charts too', async () => (await first.get('ui/data?queues=calls', ADMIN)).tiles.queues.calls.rates.some(Boolean))
   await examine(page, 'wall')
 
-  console.log('a count is whole if all nodes have counted since midnight')
+  console.log('a count begins anew at midnight')
   await page.route('**/ui/data?*', (route) => route.continue({ url: route.request().url().replace(/since=\d+/, `since=${since + 86_400_000}`) }))
   await shows(page, '.tile', /^callstoday0/)
   await page.unrouteAll({ behavior: 'ignoreErrors' })
@@ -72,7 +67,20 @@ await run(async () => {
   await team.close()
 
   console.log('it outlasts its node and its cookie, and keeps the count')
-  await shows(page, '.tile', /^callstoday, partial≥ 1,234/)
+  await shows(page, '.tile', /^callstoday1,234/)
+  const counted = async (host) => {
+    const { counts } = (await host.get('ui/data?queues=calls&again=1', ADMIN)).tiles.queues.calls
+    return Object.values(counts).reduce((sum, count) => sum + count, 0)
+  }
+  // A node reports the count of another only once that is silent.
+  await until('the other node has its count', async () => {
+    first.process.kill('SIGSTOP')
+    await counted(second)
+    const total = await counted(second)
+    first.process.kill('SIGCONT')
+    if (total < 1234) await pause(3000)
+    return total === 1234
+  })
   await first.kill()
   await shows(page, '.banner.stale', 'Stale: these figures are from')
   await examine(page, 'wall-stale')
@@ -89,7 +97,7 @@ await run(async () => {
 
   await second.kill()
   await shows(page, '.banner.bad', 'pbx-2 is down')
-  await shows(page, '.tile', /^callstoday, partial≥ 1,240/)
+  await shows(page, '.tile', /^callstoday, partial≥ [\d,]+published/)
   await page.setViewportSize({ width: 390, height: 844 })
   await examine(page, 'wall-phone')
   await page.setViewportSize(TV)

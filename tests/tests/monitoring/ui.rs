@@ -9,6 +9,7 @@ use std::{
 
 use bruit_tests::{
     Http, Mesh, Node, Options, Reply, binary,
+    certificates::Authority,
     command::run_in_steps,
     libraries,
     mesh::secret_file,
@@ -68,18 +69,26 @@ fn pages_of_other_sites_may_not_change_anything() {
 
 /// Options of a node that wants a token for everything, and knows `reader` and the team `shop`.
 fn guarded(dir: &tempfile::TempDir) -> Options {
+    with_tokens(Options::new(), dir)
+}
+
+fn with_tokens(options: Options, dir: &tempfile::TempDir) -> Options {
     let path = dir.path().join("tokens.toml");
     let tokens = r#"tokens = [
         { token = "reader", identity = "mara", scopes = ["read"] },
         { token = "shop", identity = "shop", authorizations = [{ topic = "^shop", permissions = ["publish", "subscribe", "manage"] }] },
     ]"#;
     std::fs::write(&path, tokens).expect("a file can be written");
-    Options::new().arg(format!("--auth-tokens-file={}", path.display())).arg("--http-auth=all")
+    options.arg(format!("--auth-tokens-file={}", path.display())).arg("--http-auth=all")
 }
 
 /// Sign in as `reader`, and return the header that a browser sends from then on.
 fn sign_in(node: &Node) -> String {
-    let login = node.http().post("/ui/login", "reader");
+    sign_in_as(node, "reader")
+}
+
+fn sign_in_as(node: &Node, token: &str) -> String {
+    let login = node.http().post("/ui/login", token);
     let cookie = login.header("set-cookie").expect("a cookie");
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
     format!("Cookie: {}\r\n", cookie.split(';').next().unwrap_or_default())
@@ -116,6 +125,47 @@ fn whoever_signs_in_at_one_node_is_known_to_all_until_the_token_is_taken_back() 
     for node in [first, second] {
         wait::until("the token is taken back", || ask(&node, "GET", "/ui/data", &cookie).status == 401);
     }
+}
+
+#[test]
+fn a_session_that_was_ended_stays_so_at_all_nodes() {
+    let (dir, (_secret, secret)) = (tempfile::tempdir().expect("a temporary directory"), secret_file('a'));
+    let mut first = guarded(&dir).secret(&secret).start();
+    let mut second = guarded(&dir).secret(&secret).join(&first).start();
+    let status = |node: &Node, cookie: &str| ask(node, "GET", "/ui/data?states=1", cookie).status;
+    let [ended, missed, kept] = [(); 3].map(|()| sign_in(&first));
+    wait::until("both nodes respond", || {
+        let told = ask(&first, "GET", "/ui/data?fresh=1", &kept).json();
+        told["nodes"].as_array().is_some_and(|all| all.iter().filter(|node| node["why"] == "").count() == 2)
+    });
+
+    assert_eq!(ask(&first, "POST", "/ui/logout", &ended).status, 200);
+    assert_eq!(status(&first, &ended), 401);
+    wait::until("the other node knows", || status(&second, &ended) == 401);
+    assert_eq!(ask(&second, "POST", "/ui/logout", &ended).status, 200, "it may be repeated");
+
+    second.kill();
+    assert_eq!(ask(&first, "POST", "/ui/logout", &missed).status, 200);
+    first.crash();
+    assert_eq!([&ended, &missed, &kept].map(|cookie| status(&first, cookie)), [401, 401, 200]);
+    second.start_again();
+    wait::until("the node that was away knows", || status(&second, &missed) == 401);
+    assert_eq!(status(&second, &kept), 200);
+}
+
+#[test]
+fn a_pull_that_waits_ends_with_its_session() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let node = guarded(&dir).start();
+    let (cookie, reader, address) = (sign_in_as(&node, "shop"), sign_in(&node), node.http_address());
+    std::thread::scope(|scope| {
+        let pull = scope.spawn(|| ask_at(address, "POST", "/pull?topic=shop&channel=c&wait=60s", &cookie));
+        wait::until("it waits", || {
+            ask(&node, "GET", "/channels?topic=shop", &reader).text().contains("\"c\"")
+        });
+        assert_eq!(ask(&node, "POST", "/ui/logout", &cookie).status, 200);
+        assert_eq!(pull.join().expect("it ends").status, 401);
+    });
 }
 
 /// A program that ends with the test.
@@ -231,6 +281,24 @@ fn a_browser_signs_in_with_a_token() {
     browse("enters", &[&guarded(&dir).start()]);
 }
 
+#[test]
+fn a_session_ends_in_a_browser_behind_a_proxy_and_over_tls() {
+    let (dir, authority) = (tempfile::tempdir().expect("a temporary directory"), Authority::new("authority"));
+    let node = with_tokens(authority.options(), &dir).start();
+    run_script("sessions.mjs", [node.http_address(), node.https_address()]);
+}
+
+#[test]
+fn the_page_explains_mistakes_and_past_changes() {
+    let node = Node::start();
+    run_script("words.mjs", [node.http_address()]);
+}
+
+#[test]
+fn each_dialog_counts_the_messages_that_it_then_changes() {
+    browse_fleet("dialogs.mjs", "");
+}
+
 /// Run a script against the address that `bruit dev` prints behind these `words`.
 fn browse_dev(args: &[&str], words: &str, script: &str) {
     if lacks(&[Need::Browser]) {
@@ -285,6 +353,16 @@ fn the_wall_outlasts_its_node_and_its_cookie() {
 }
 
 #[test]
+fn the_wall_stays_calm_and_its_count_whole_through_restarts_and_a_retirement() {
+    browse_fleet("today.mjs", "");
+}
+
+#[test]
+fn the_wall_the_map_and_a_flow_can_be_read_on_every_screen() {
+    browse_fleet("sizes.mjs", "");
+}
+
+#[test]
 fn a_worker_is_counted_once_in_a_failover() {
     let mut mesh = Mesh::start(2);
     ["work", "unread"]
@@ -324,17 +402,16 @@ fn what_was_finished_in_a_failover_is_not_counted_again_by_its_owner() {
     let is_served = |mesh: &Mesh| mesh[0].http().get("/mesh/copies").text().contains("\"handed_out\":true");
     wait::until("the failover", || is_served(&mesh));
     finish_one(&mesh);
-    wait::until("it is counted", || tile(&mesh)["counts"].as_object().is_some_and(|it| it.len() == 1));
+    let today = |mesh: &Mesh| {
+        tile(mesh)["counts"].as_object().map(|it| it.values().filter_map(|count| count.as_u64()).sum::<u64>())
+    };
+    wait::until("it is counted", || today(&mesh) == Some(1));
 
     mesh[1].start_again();
     wait::until("the owner has taken over", || !is_served(&mesh) && tile(&mesh)["waiting"] == 2);
-    assert_eq!(tile(&mesh)["counts"], serde_json::json!({}));
+    assert_eq!(today(&mesh), Some(1));
     finish_one(&mesh);
-    wait::until("its own are counted", || {
-        tile(&mesh)["counts"]
-            .as_object()
-            .is_some_and(|it| it.values().map(|count| count.as_u64()).eq([Some(1)]))
-    });
+    wait::until("its own are counted", || today(&mesh) == Some(2));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 // The frame around every screen: what is shown, where one can go, keys, and the clock that redraws.
 
-import { keyList } from './dialogs.js'
+import { keyList, stillSignedIn } from './dialogs.js'
 import { h, patch } from './dom.js'
 import { clock, count } from './format.js'
 import { Refused, forgetAsides, keepAsking, watchStates } from './live.js'
@@ -17,7 +17,7 @@ import { policies } from './screens/policies.js'
 import { topic } from './screens/topic.js'
 import { topics } from './screens/topics.js'
 import { wall } from './screens/wall.js'
-import { keepToken, signIn, signInAgain, signOut } from './session.js'
+import { dropEverything, keepToken, signIn, signInAgain, signOut } from './session.js'
 import { leave, toggle } from './tail.js'
 
 /**
@@ -26,6 +26,7 @@ import { leave, toggle } from './tail.js'
  * the places that are `ofTeams`. The wall has no key, and is not in the sidebar.
  */
 const places = {
+  __proto__: null,
   overview: { name: 'Overview', key: 'o', screens: [overview], ofTeams: true },
   topics: { name: 'Topics', key: 't', screens: [topics, topic, channel], ofTeams: true },
   find: { name: 'Find', key: 'f', screens: [find, find, find], ofTeams: true },
@@ -81,10 +82,19 @@ function set(changes, anew = false) {
   if (anew) refresh()
 }
 
+/** A name in an address. Somebody may have typed a bare `%`. */
+function decoded(name) {
+  try {
+    return decodeURIComponent(name)
+  } catch {
+    return name
+  }
+}
+
 /** Where the address leads: the place, the names after it, the screen for them, and the parameters of a wall. */
 function here() {
   const [, address, query = ''] = /^([^?]*)(\?.*)?$/s.exec(location.hash.replace(/^#\/?/, ''))
-  const path = address.split('/').filter(Boolean).map(decodeURIComponent)
+  const path = address.split('/').filter(Boolean).map(decoded)
   const [place = 'overview', ...names] = path
   return { place, names, path: path.join('/') + query, parameters: new URLSearchParams(query), screen: places[place]?.screens[names.length] }
 }
@@ -198,10 +208,8 @@ function refuse({ message }) {
   login = 'needed'
 }
 
-async function exit() {
-  await signOut()
-  set({ said: 'You are signed out.' }, true)
-}
+const exit = () =>
+  signOut().catch((error) => set({ dialog: stillSignedIn({ set }, error instanceof Refused ? error.message : 'The node did not respond.', exit) }))
 
 const entrance = () =>
   h(
@@ -214,10 +222,8 @@ const entrance = () =>
           event.preventDefault()
           try {
             await signIn(event.target.elements.token.value)
-            login = null
-            set({ fault: null }, true)
           } catch (error) {
-            set({ fault: error.status === 401 ? 'No node knows this token.' : error.message })
+            set({ fault: error.status === 401 ? 'No node knows this token.' : error instanceof Refused ? error.message : 'The node did not respond.' })
           }
         },
       },
@@ -251,6 +257,7 @@ addEventListener('keydown', (event) => {
   else if (event.key === 'f') toggleWall()
   else if (event.key === ' ' && !event.target.matches('button, a') && toggle(set)) event.preventDefault()
   else if (range) set({ range, hover: null }, true)
+  else if (event.key === 'Backspace' && here().screen === wall) toggleWall()
   else if (event.key === 'Backspace') location.hash = location.hash.replace(/\/[^/]*$/, '')
   else if (event.key === 'j' || event.key === 'k') walk(event.key === 'j' ? 1 : -1)
   else return
@@ -271,7 +278,7 @@ function followTheme() {
   if (['light', 'dark'].includes(wanted)) document.documentElement.dataset.theme = wanted
 }
 
-// The map has one format for wide screens, and one for narrow ones.
+// The map has a format for each width of screen.
 addEventListener('resize', () => set({}))
 
 let turning
@@ -279,7 +286,7 @@ addEventListener('hashchange', ({ oldURL }) => {
   const { hash } = new URL(oldURL)
   if (!hash.startsWith('#/wall')) beforeWall = hash
   followTheme()
-  state = { ...state, hover: null, find: '', rows: 100, dialog: null, chosen: null, shared: null, listed: null }
+  state = { ...state, hover: null, find: '', rows: 100, dialog: null, chosen: null, shared: null, error: null, listed: null }
   leave()
   stopSearching()
   forgetAsides()
@@ -298,19 +305,23 @@ refresh = keepAsking(
     return { range: state.range, ...screen?.ask(state, names, parameters), path }
   },
   (data, { path, topic }) => {
+    // A page of another node may have changed the cookie. A wall shows no messages, and begins its own sessions.
+    const [before, now] = [shown?.data.who.session, data.who.session]
+    if (before != null && now != null && before !== now && here().screen !== wall) return dropEverything()
     if (data.who.team && !places[here().place]?.ofTeams) return location.replace('#/topics')
     clearTimeout(turning)
     shown = { path, data }
     if (!topic) dead = data.letters.reduce((sum, one) => sum + one.count, 0)
     gone = null
     heard = Date.now()
-    keepToken(data.who, here().screen === wall)
+    keepToken(here().screen === wall)
     if (login === 'needed') login = null
     set({})
   },
   async (error) => {
     const isUnknown = error instanceof Refused && error.status === 401
     if (isUnknown && here().screen === wall && (await signInAgain())) return refresh()
+    if (isUnknown && shown && here().screen !== wall) return dropEverything()
     if (isUnknown) login = 'needed'
     else if (error instanceof Refused && error.status === 403) refuse(error)
     else gone ??= Date.now()

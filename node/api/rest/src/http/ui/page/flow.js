@@ -4,7 +4,7 @@ import { h } from './dom.js'
 import { count, counted, rate, rateSum } from './format.js'
 import { labelOf } from './live.js'
 import { BACKLOG_MIN, sumOf } from './map/model.js'
-import { isDead, isDelayQueue, isExchange, isTopic, lettersIn, link, panel, topicLink } from './parts.js'
+import { isDead, isExchange, isTopic, link, panel, topicLink } from './parts.js'
 
 /** Most boxes for hosts, for routes in each direction, and for channels. The largest are shown, and the others summed. */
 const [HOSTS_MAX, ROUTES_MAX, CHANNELS_MAX] = [4, 5, 8]
@@ -31,21 +31,35 @@ function capped(rows, most, one, rest) {
   return [...rows.slice(0, shown).map(one), shown < rows.length && rest(rows.slice(shown))]
 }
 
-function publishers(data) {
+const tileOf = ({ tiles }, name) => (tiles && Object.hasOwn(tiles.queues, name) ? tiles.queues[name] : null)
+const takesAll = ({ only, otherwise, binding }) => !only && !otherwise && !binding
+
+/** A node counts what routes bring together with what is published. The rest is known only if each route takes all of its source. */
+function directPublishes(topic, data, routes) {
+  const brought = routes.map((route) => (takesAll(route) ? tileOf(data, route.source)?.per_s : null))
+  const rest = brought.some((one) => one == null) ? null : topic.published_per_s - sumOf(brought, (one) => one)
+  // The sources are measured a moment apart.
+  const isNone = rest != null && rest <= 0.02 * topic.published_per_s
+  return !isNone && h('li', box(rest == null && 'unknown', rest == null ? 'Publishers, if any' : 'Publishers'), step(rest == null ? 'unknown' : rateSum(data, rest)))
+}
+
+function publishers(topic, data, routes) {
   const perSecond = (node) => node.topic.published_per_s
   const all = data.nodes.filter((node) => node.topic && (perSecond(node) > 0 || node.topic.message_count > 0))
   const hosts = all.length > HOSTS_MAX + 1 ? largestFirst(all, perSecond) : all
   const silent = data.nodes.filter((node) => node.why)
   const row = (title, sum) => h('li', box(null, title), step(rateSum(data, sum)))
   return [
-    capped(hosts, HOSTS_MAX, (node) => row(node.host, perSecond(node)), (rest) => row(counted(rest.length, 'more host'), sumOf(rest, perSecond))),
+    routes.length > 0
+      ? directPublishes(topic, data, routes)
+      : capped(hosts, HOSTS_MAX, (node) => row(node.host, perSecond(node)), (rest) => row(counted(rest.length, 'more host'), sumOf(rest, perSecond))),
     silent.length > 0 && h('li', box('unknown', silent.length > 1 ? counted(silent.length, 'host') : silent[0].host, silent.length > 1 ? 'do not respond' : silent[0].why), step('unknown')),
   ]
 }
 
 /** The other end of a route. Its figures are those of that whole topic. */
-function routedTopic(name, { tiles }, binding) {
-  const tile = tiles?.queues[name]
+function routedTopic(name, data, binding) {
+  const tile = tileOf(data, name)
   const title = isTopic(name) ? topicLink(name) : labelOf(name)
   return box(tile?.waiting >= BACKLOG_MIN && 'warn', title, binding && h('code', binding), tile && `${rate(tile.per_s)} published`, tile?.waiting > 0 && backlog(tile.waiting))
 }
@@ -62,10 +76,18 @@ function whereWaiting({ places = [] }) {
   return others.length === 0 ? `at ${first.host}` : `${count(first.waiting)} at ${first.host}, the rest at ${others.length > 1 ? counted(others.length, 'host') : others[0].host}`
 }
 
+/** A channel's consumers as `{ host, consumers, consumed_per_s }`. If they are too many to be listed, their nodes stand for them. */
+function consumersOf({ places = [], clients = [], consumers }) {
+  // A node runs one consumer for all its workers.
+  const listed = clients.filter(({ address }) => !address.startsWith('pull:'))
+  if (listed.length >= consumers) return listed.map(({ host, address, finished_per_s }) => ({ host: host || address, consumers: 1, consumed_per_s: finished_per_s }))
+  return places.filter((place) => place.consumers > 0).map((place) => ({ ...place, host: `through ${place.host}` }))
+}
+
 function consumerHosts(channel, data) {
-  if (isDelayQueue(channel)) return h('p.faint', 'expires into an exchange')
-  const { places = [], consumers } = channel
-  const hosts = largestFirst(places.filter((place) => place.consumers > 0), (place) => place.consumed_per_s ?? 0)
+  if (channel.only_delays) return h('p.faint', 'expires into an exchange')
+  const { consumers } = channel
+  const hosts = largestFirst(consumersOf(channel), (one) => one.consumed_per_s ?? 0)
   const row = (title, all) =>
     h(
       'li',
@@ -80,27 +102,30 @@ function consumerHosts(channel, data) {
 function channelRows(topic, data) {
   const row = (channel) => {
     const title = link(['topics', topic.topic, channel.channel], channel.channel)
-    const look = channel.depth >= BACKLOG_MIN && !isDelayQueue(channel) && 'warn'
+    const look = channel.depth >= BACKLOG_MIN && !channel.only_delays && 'warn'
     return h(
       'li',
       { key: channel.channel },
-      step(rateSum(data, channel.in_per_s ?? topic.published_per_s)),
+      step(topic.paused && channel.in_per_s == null ? 'paused' : rateSum(data, channel.in_per_s ?? topic.published_per_s)),
       box(look, title, [channel.paused && 'paused, ', backlog(channel.depth)], look && whereWaiting(channel)),
       !isDead(channel) && consumerHosts(channel, data),
     )
   }
   // A small backlog must not make the rows change places all the time.
-  const channels = largestFirst(topic.channels.filter((one) => !isDead(one) || lettersIn(one) > 0), (one) => (one.depth >= BACKLOG_MIN ? one.depth : 0))
+  const channels = largestFirst(topic.channels.filter((one) => !isDead(one) || one.dead_letters > 0), (one) => (one.depth >= BACKLOG_MIN ? one.depth : 0))
   const rest = (all) => h('li', step(''), box(null, counted(all.length + topic.channel_count - topic.channels.length, 'more channel'), `${count(sumOf(all, (one) => one.depth))} waiting`))
   return capped(channels, CHANNELS_MAX, row, rest)
 }
+
+/** Whether a flow has so many rows that it would push what follows it off the screen. */
+export const isTall = (topic, routes) => topic.channels.filter((one) => !isDead(one)).length + routes.length > 3
 
 export function flow(topic, data, routes) {
   const { into = [], from = [] } = directed(topic.topic, routes)
   const more = (rest) => h('li', box(null, counted(rest.length, 'more route')))
   const sources = [
-    publishers(data),
-    capped(into, ROUTES_MAX - 1, (route) => h('li', routedTopic(route.source, data, route.binding), routeStep(route, data.tiles?.queues[route.source]?.per_s)), more),
+    publishers(topic, data, into),
+    capped(into, ROUTES_MAX - 1, (route) => h('li', routedTopic(route.source, data, route.binding), routeStep(route, tileOf(data, route.source)?.per_s)), more),
   ].flat(2)
   const targets = [
     channelRows(topic, data),

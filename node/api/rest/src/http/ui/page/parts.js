@@ -32,7 +32,7 @@ export const wallAddress = (names, hasMap) => {
   return `#/wall${parameters.length > 0 ? '?' : ''}${parameters.join('&')}`
 }
 
-export const wallButton = (names, hasMap) => button('Wall', () => (location.hash = wallAddress(names, hasMap)), { 'aria-keyshortcuts': 'f', class: 'small' })
+export const wallButton = (names, hasMap) => button('Wall', () => (location.hash = wallAddress(names, hasMap)), { 'aria-keyshortcuts': 'f' })
 
 export const link = (to, ...children) => h('a', { href: address(...to) }, children)
 
@@ -47,12 +47,6 @@ export const topicLink = (topic) => link(['topics', topic], labelOf(topic))
 export const nodeLink = ({ who }, id, ...children) => (who.team ? h('span', children) : link(['mesh', id], children))
 
 export const isDead = ({ channel }) => channel.endsWith('.dead')
-
-/** The dead letters that wait in a channel, unless they are on their way to a dead-letter exchange. */
-export const lettersIn = (dead) => Math.max(0, (dead?.depth ?? 0) - (dead?.in_transit ?? 0))
-
-/** Whether a queue's messages wait to expire into a dead-letter exchange. One that has had consumers misses them. */
-export const isDelayQueue = ({ expires_to_exchange, consumers, idle_ms, is_young }) => expires_to_exchange && consumers === 0 && (idle_ms == null || is_young)
 
 /** What waits in a topic for consumers, and so without its dead letters. */
 export const backlogOf = (topic) => topic.channels.filter(isDead).reduce((left, dead) => left - dead.depth, topic.waiting)

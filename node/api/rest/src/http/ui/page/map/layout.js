@@ -7,15 +7,37 @@ const [ZONE_HEAD, GROUP_HEAD, GROUP_FOOT] = [32, 48, 44]
 const PADDING = 12
 
 /**
- * For a wide and a narrow screen. Every other column of cards is `stagger` lower, so that an arrow between three of them
- * passes none. `gap` is the room for arrows between groups.
+ * For a wide, a medium and a narrow screen. `columns` of cards go by the number of zones in a row. Every other column is `stagger`
+ * lower, so that an arrow between three cards passes none. So many `groups` of cells stand in a row, with a `gap` for arrows.
  */
 const FORMATS = {
-  wide: { width: 1160, columns: [3, 4, 3, 4], card: 196, row: 180, stagger: 112, gap: 140 },
-  narrow: { width: 380, columns: [2], card: 156, row: 280, stagger: 140, gap: 110 },
+  wide: { name: 'wide', width: 1160, columns: [3, 4, 3, 4], card: 196, row: 180, stagger: 112, groups: 4, gap: 140 },
+  medium: { name: 'medium', width: 560, columns: [3, 2, 3], card: 156, row: 220, stagger: 110, groups: 2, gap: 110 },
+  narrow: { name: 'narrow', width: 380, columns: [2], card: 156, row: 280, stagger: 140, groups: 1, gap: 110 },
 }
 
-export const formatFor = (pixels) => (pixels > 720 ? FORMATS.wide : FORMATS.narrow)
+/** Most columns of cards on a wall in one row, and in two. */
+const [ONE_ROW, TWO_ROWS] = [6, 8]
+
+/**
+ * A wall cannot scroll, and its map is scaled to half the screen's height. So each zone gets the columns that it needs for two
+ * rows at most. If that is too wide, the hosts are `isCrowded` into cells, with one row of `named` cards.
+ */
+function wallFormat(zones) {
+  const widths = (rows) => zones.map((zone) => Math.ceil((zone?.seats.length ?? 1) / rows))
+  const sum = (all) => all.reduce((total, one) => total + one, 0)
+  const spans = widths(sum(widths(1)) > ONE_ROW ? 2 : 1)
+  const width = sum(spans) > 4 || sum(widths(1)) > ONE_ROW ? 1600 : 1160
+  const card = Math.min(196, width / Math.min(sum(spans), TWO_ROWS) - 32)
+  const isCrowded = sum(spans) > TWO_ROWS
+  return { name: 'wide', width, spans, card, row: 180, stagger: 84, groups: 5, gap: 130, named: 6, isCrowded }
+}
+
+/** The format for a window of so many `pixels`. A wall names its zones. */
+export function formatFor(pixels, zonesOfWall) {
+  if (pixels < 1250) return pixels > 720 ? FORMATS.medium : FORMATS.narrow
+  return zonesOfWall ? wallFormat(zonesOfWall) : FORMATS.wide
+}
 
 /** Gives each new key the first free seat. Those that are still there keep theirs. */
 function seat(seats = [], keys) {
@@ -73,20 +95,22 @@ function inRows(zones, across, { top, gap }, place) {
 
 /** A few hosts: a card for each, inside its zone. */
 export function withCards(zones, format) {
-  const columns = format.columns[Math.min(zones.length, format.columns.length) - 1]
-  const across = Math.min(zones.length, format.columns.length)
-  const [each, pitch] = [columns / across, format.width / columns]
-  const boxes = inRows(zones, across, { top: 2, gap: 2 * PADDING }, (zone, column, top) => {
-    const cards = cardsAt(zone.seats, format, { top: top + ZONE_HEAD + 2 * PADDING, first: column * each, columns: each, pitch })
+  const evenly = (across) => Array(across).fill(format.columns[across - 1] / across)
+  const spans = format.spans ?? evenly(Math.min(zones.length, format.columns.length))
+  const columnsBefore = (place) => spans.slice(0, place).reduce((sum, span) => sum + span, 0)
+  const pitch = format.width / columnsBefore(spans.length)
+  const boxes = inRows(zones, spans.length, { top: 2, gap: 2 * PADDING }, (zone, place, top) => {
+    const [first, columns] = [columnsBefore(place), spans[place]]
+    const cards = cardsAt(zone.seats, format, { top: top + ZONE_HEAD + 2 * PADDING, first, columns, pitch })
     const height = bottomOf(cards, top) + 3 * PADDING - top
-    return { zone, cards, x: column * each * pitch + 4, y: top, width: each * pitch - 8, height }
+    return { zone, cards, x: first * pitch + 4, y: top, width: columns * pitch - 8, height }
   })
   return { zones: boxes, cards: boxes.flatMap((box) => box.cards), height: bottomOf(boxes, 0) + 2 }
 }
 
 /** Many hosts: a box for each zone, with a cell for each host. */
 export function withCells(zones, format) {
-  const across = Math.min(zones.length, format.columns.length)
+  const across = Math.min(zones.length, format.groups)
   // Arrows pass above and below the box in the middle, or beside it on a narrow screen.
   const [margin, side] = [across > 2 ? 76 : 4, across < zones.length ? 44 : 4]
   const width = (format.width - 2 * side - (across - 1) * format.gap) / across

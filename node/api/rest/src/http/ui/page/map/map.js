@@ -17,17 +17,21 @@ let isGrouped = false
 
 /** Each condition has a word and a sign, so that none depends on its colour. */
 const conditions = {
-  down: ['bad', 'Down', '×'],
-  forgotten: ['bad', 'Gone', '×'],
-  left: ['warn', 'Stopped', '–'],
-  suspect: ['warn', 'Suspect', '?'],
-  silent: ['warn', 'No response', '?'],
-  draining: ['info', 'Draining', '↓'],
+  down: ['Down', '×'],
+  retired: ['Retired', '–'],
+  left: ['Stopped', '–'],
+  suspect: ['Suspect', '?'],
+  silent: ['No response', '?'],
+  draining: ['Draining', '↓'],
+  drained: ['Drained', '✓'],
 }
 
+/** What is unusual without a finding has a look that is no alarm. */
 function looksOf(host) {
-  const all = [conditions[host.condition], host.isOnOneDisk && ['warn', 'One disk', '1'], host.serves.length > 0 && ['info', 'Serving', 'S']].filter(Boolean)
-  return { look: all[0]?.[0], words: all.map(([, word]) => word), sign: all[0]?.[2] }
+  const all = [conditions[host.condition], host.isOnOneDisk && ['One disk', '1']].filter(Boolean)
+  if (host.gravity && all.length === 0) all.push(['Trouble', '!'])
+  if (host.serves.length > 0) all.push(['Serving', 'S'])
+  return { look: host.gravity ?? (all.length > 0 && 'info'), words: all.map(([word]) => word), sign: all[0]?.[1] }
 }
 
 /** Names mostly differ at one of their ends. */
@@ -40,6 +44,7 @@ const known = (value, show, what) => (value == null ? `${what} unknown` : `${sho
 
 /** The two lines of figures on a card. */
 function figuresOf(host, most) {
+  if (host.toDrain != null) return [`${count(host.toDrain)} left to drain`, known(host.waiting, count, 'waiting')]
   if (!isAway(host)) return [known(host.published, rate, 'published'), known(host.waiting, count, 'waiting')]
   const [served] = host.servers
   const lost = host.lost > 0 && `${count(host.lost)} out of reach`
@@ -53,13 +58,18 @@ const titleOf = (host) => h('title', [host.name, ...looksOf(host).words, ...figu
 function selectable(host, { selected, select }, isTabStop) {
   const named = { key: host.id, 'data-host': host.id }
   if (!select) return { ...named, role: 'img' }
-  const toggle = () => select(host === selected ? null : host.id)
+  // Among many hosts, the cards change with the selection. The focus then goes to the host's cell.
+  const choose = (id) => {
+    select(id)
+    requestAnimationFrame(() => document.activeElement === document.body && document.querySelector(`.map [data-host="${host.id}"]`)?.focus())
+  }
+  const toggle = () => choose(host === selected ? null : host.id)
   const onkeydown = (event) => {
     const step = { ArrowRight: 1, ArrowDown: 1, ArrowLeft: -1, ArrowUp: -1 }[event.key]
     const all = [...document.querySelectorAll('.map [data-host]')]
     if (step) all[all.indexOf(event.currentTarget) + step]?.focus()
     else if (event.key === 'Enter' || event.key === ' ') toggle()
-    else if (event.key === 'Escape') select(null)
+    else if (event.key === 'Escape') choose(null)
     else return
     event.preventDefault()
   }
@@ -74,7 +84,7 @@ function card({ host, x, y, width, height }, view, namesZone = false) {
   const isFull = view.backlogs.includes(host)
   const lines = [
     h('text.name', shortened(host.name, most), namesZone && host.zone && host.name.length + host.zone.length < most && h('tspan', ` in ${host.zone}`)),
-    words.length > 0 && h('text.state', [conditions[host.condition]?.[2], words.join(' · ')].filter(Boolean).join(' ')),
+    words.length > 0 && h('text.state', [conditions[host.condition]?.[1], words.join(' · ')].filter(Boolean).join(' ')),
     first && h('text', first),
     second && h('text', { class: isFull ? 'backlog' : null }, isFull ? `Backlog: ${count(host.waiting)}` : second),
   ].filter(Boolean)
@@ -113,7 +123,7 @@ function arrows(ways) {
     const angle = (Math.atan2(tip.y - before.y, tip.x - before.x) * 180) / Math.PI
     return h(
       `g.arrow.${kind}`,
-      { 'data-from': from.host?.id, 'data-to': to.host?.id },
+      { class: kind === 'serve' && from.host.gravity, 'data-from': from.host?.id, 'data-to': to.host?.id },
       h('path.shaft', { d: `M${points.map(({ x, y }) => `${x.toFixed(1)} ${y.toFixed(1)}`).join('L')}` }),
       h('path.head', { d: 'M1 0-10-5v10z', transform: `translate(${tip.x} ${tip.y}) rotate(${angle})` }),
     )
@@ -122,7 +132,7 @@ function arrows(ways) {
     const width = 6.4 * said(way).length + 8
     // A failover's arrow may be as short as its label.
     const y = way.label.y - (way.kind === 'serve' ? 17 : 0)
-    return h(`g.label.${way.kind}`, { transform: `translate(${way.label.x} ${y})` }, h('rect', { x: -width / 2, y: -8, width, height: 16, rx: 8 }), h('text', { y: 4 }, said(way)))
+    return h(`g.label.${way.kind}`, { class: way.kind === 'serve' && way.from.host.gravity, transform: `translate(${way.label.x} ${y})` }, h('rect', { x: -width / 2, y: -8, width, height: 16, rx: 8 }), h('text', { y: 4 }, said(way)))
   }
   return [h('g', ways.map(line)), h('g', ways.map(label))]
 }
@@ -188,9 +198,9 @@ function manyHosts(zones, format, view) {
   const across = sums.filter(({ from, to }) => from.zone !== to.zone)
   const ofZones = drawn(across, (host) => boxes.find(({ zone }) => zone.name === host.zone), boxes, { x: 0, y: 0, width: format.width, height: top })
 
-  const columns = format.columns.at(-1)
+  const columns = format.named ?? format.columns.at(-1)
   const grid = view.selected || columns < 3 ? format : { ...format, row: CARD_HEIGHT + 48, stagger: 0 }
-  const cards = cardsAt(namedHosts(view), { ...grid, card: format.card - 20 * (columns > 2) }, { top: top + 12, columns, pitch: format.width / columns })
+  const cards = cardsAt(namedHosts(view).slice(0, format.named), { ...grid, card: format.card - 20 * (columns > 2) }, { top: top + 12, columns, pitch: format.width / columns })
   const height = Math.max(top, ...cards.map(({ y }) => y + CARD_HEIGHT + 28))
   const links = view.links.filter(({ kind }) => view.selected || kind === 'serve')
   const ofCards = drawn(links, cardOf(cards), cards, { x: 0, y: top, width: format.width, height: height - top })
@@ -199,15 +209,17 @@ function manyHosts(zones, format, view) {
   return { height, hidden: ofZones.hidden + ofCards.hidden, parts: [h('g', groups), ofZones.picture, ofCards.picture, h('g', cards.map((one) => card(one, view, boxes.length > 1)))] }
 }
 
-/** The picture alone, and how many links it leaves out. With `select`, a host can be `selected`, and only its links are drawn. */
+/** The picture alone, and how many links it leaves out. With `select`, a host can be `selected`, and only its links are drawn. Without it, this is a wall. */
 export function drawing(mesh, selected, select) {
   const links = mesh.links.filter(({ from, to }) => !selected || from === selected || to === selected)
   const linked = new Set(links.flatMap(({ from, to }) => [from, to]))
   const view = { ...mesh, links, selected, select, isDimmed: (host) => selected && host !== selected && !linked.has(host) }
   isGrouped ||= mesh.hosts.length > FEW
-  const format = formatFor(innerWidth)
-  const { parts, height, hidden } = (isGrouped ? manyHosts : fewHosts)(seated(mesh.hosts), format, view)
-  const attributes = { key: `grouped ${isGrouped}`, viewBox: `0 0 ${format.width} ${height}`, role: 'group', 'aria-label': `The mesh as ${mesh.viewer} sees it` }
+  const zones = seated(mesh.hosts)
+  const format = formatFor(innerWidth, !select && zones)
+  const hasCells = isGrouped || format.isCrowded
+  const { parts, height, hidden } = (hasCells ? manyHosts : fewHosts)(zones, format, view)
+  const attributes = { key: `grouped ${hasCells}`, class: format.name, viewBox: `0 0 ${format.width} ${height}`, role: 'group', 'aria-label': `The mesh as ${mesh.viewer} sees it` }
   return { hidden, picture: h('svg.map', attributes, parts) }
 }
 
@@ -219,13 +231,13 @@ function legend(hidden) {
     sample('copy', 'copies to a replica'),
     sample('deliver', 'delivers to consumers'),
     sample('serve', 'is served by'),
-    isGrouped && h('li', '× down   – stopped   ? unknown   ↓ draining   1 one disk   S serving   filled: backlog'),
+    isGrouped && h('li', '× down   – stopped or retired   ? unknown   ↓ draining   ✓ drained   ! trouble   1 one disk   S serving   filled: backlog'),
     hidden > 0 && h('li', `${counted(hidden, 'smaller link')} not drawn`),
   )
 }
 
 export function meshMap(data, { states, chosen }, set) {
-  const mesh = survey(data, states)
+  const mesh = survey(data, states, set)
   const selected = mesh.hosts.find(({ id }) => id === chosen)
   const { picture, hidden } = drawing(mesh, selected, (id) => set({ chosen: id }))
   const story = [...hostStory(mesh), ...backlogStory(mesh)]
@@ -233,7 +245,7 @@ export function meshMap(data, { states, chosen }, set) {
   return panel(
     { title: 'Map', note: `as ${shortened(mesh.viewer, 40)} sees it`, tools, class: 'mapped' },
     picture,
-    story.length > 0 && h('ul.findings', { 'aria-label': 'What is unusual' }, story.map(({ look, text }) => h('li', { class: look }, h('b', text)))),
+    story.length > 0 && h('ul.findings', { 'aria-label': 'What is unusual' }, story.map(({ look, text }) => h('li', { class: look ?? 'info' }, h('b', text)))),
     legend(hidden),
   )
 }

@@ -2,6 +2,7 @@ import { adding } from '../dialogs.js'
 import { h } from '../dom.js'
 import { count, dated, rate, span } from '../format.js'
 import { meshMap } from '../map/map.js'
+import { drainOf } from '../map/model.js'
 import { badge, button, copies, figures, findings, heading, link, listing, panel, wallButton } from '../parts.js'
 import { full } from './overview.js'
 
@@ -28,7 +29,7 @@ export const mesh = {
         {
           name: 'Nodes',
           value: silent > 0 ? `${nodes.length - silent} of ${nodes.length}` : count(nodes.length),
-          note: [silent > 0 && `${silent} not responding`, draining > 0 && `${draining} draining`].filter(Boolean).join(', ') || 'all respond',
+          note: [silent > 0 && `${silent} not responding`, draining > 0 && `${draining} in a drain`].filter(Boolean).join(', ') || 'all respond',
         },
         { name: 'Round trip', value: trips.length > 0 ? span(median(trips) / 1e6) : '–', note: 'median of all pairs' },
         { name: versions.length === 1 ? 'Version' : 'Versions', ...described(versions), isText: true },
@@ -36,7 +37,7 @@ export const mesh = {
           ? { name: 'Out of reach', value: count(held), note: 'messages on nodes that are away', alarm: 'bad' }
           : { name: 'Topics', value: count(data.topic_count), note: 'known to all' },
       ]),
-      listing({ title: 'Nodes', id: (row) => row.id, rows: nodes.toSorted((one, other) => !!other.why - !!one.why), empty: 'This node is alone.', columns: columns(data, versions) }),
+      listing({ title: 'Nodes', id: (row) => row.id, rows: nodes.toSorted((one, other) => !!other.why - !!one.why), empty: 'This node is alone.', columns: columns(data, versions, set) }),
       h('div.columns', data.nodes.length > 1 && panel({ title: 'Round trips', note: 'from row to column' }, matrix(data.nodes)), panel({ title: 'What happened' }, happened(data))),
     ]
   },
@@ -49,15 +50,17 @@ function described(versions) {
   return { value: number || '–', note: [build.replace(/^[\s+-]+/, ''), 'on all nodes'].filter(Boolean).join(' ') }
 }
 
-export const states = ({ state, why, draining }) => {
+export const states = (node, set) => {
+  const { state, why } = node
   if (state === 'down') return badge('bad', 'Down')
   if (state === 'left' && why) return badge('warn', 'Stopped')
   if (why || state === 'suspect') return badge('warn', state === 'suspect' ? 'Suspect' : 'No response')
-  return draining && badge('info', 'Draining')
+  const drain = drainOf(node, set)
+  return drain && badge('info', { draining: 'Draining', drained: 'Drained', retired: 'Retired' }[drain.condition])
 }
 
-const columns = (data, versions) => [
-  { name: 'Node', cell: (row) => [link(['mesh', row.id], row.host), states(row), versions.length > 1 && badge('', row.version)] },
+const columns = (data, versions, set) => [
+  { name: 'Node', cell: (row) => [link(['mesh', row.id], row.host), states(row, set), versions.length > 1 && badge('', row.version)] },
   { name: 'Published', number: true, small: true, cell: (row) => (row.why || row.draining || row.figures.lacks_rates ? '–' : rate(row.sums.published_per_s)) },
   { name: 'Waiting', number: true, cell: (row) => (row.why ? (row.lost ? count(row.lost) : '–') : count(row.sums.waiting)) },
   { name: 'Copies at', cell: (row) => h('span.soft', copies(row, data)) },

@@ -1,6 +1,6 @@
 import { charted } from '../chart.js'
 import { atOnce } from '../confirm.js'
-import { dismissing, draining, forgetting } from '../dialogs.js'
+import { dismissing, draining, forgetting, leftOn } from '../dialogs.js'
 import { h } from '../dom.js'
 import { bytes, count, counted, rateSum, span } from '../format.js'
 import { aside, post } from '../live.js'
@@ -22,7 +22,7 @@ export const node = {
       crumbs(['mesh']),
       heading(
         node.host,
-        states(node),
+        states(node, set),
         ranges(state, set),
         dismiss,
         node.why && ['down', 'left'].includes(node.state)
@@ -32,11 +32,11 @@ export const node = {
       findings(found),
       replicaNotes([node]),
       node.draining && !node.why && progress(node, set),
-      node.why && panel({}, h('p.empty', `${node.host} ${node.why}. ${node.lost > 0 ? `At least ${counted(node.lost, 'unread message')} will be back with it.` : ''}`)),
+      node.why && panel({}, h('p.empty', `${node.host} ${node.why}. ${node.lost > 0 ? `At least ${counted(node.lost, 'message')} will be back with it.` : ''}`)),
       !node.why && [
         figures([
           { name: 'Published', value: rateSum(data, sums.published_per_s), note: `${rateSum(data, sums.finished_per_s)} finished` },
-          { name: 'Waiting', value: count(sums.waiting), note: node.draining ? 'left to drain' : `${count(sums.in_flight)} in flight` },
+          { name: 'Waiting', value: count(sums.waiting), note: `${count(sums.in_flight)} in flight` },
           { name: 'Connections', value: count(sums.connections), note: 'clients and other nodes' },
           { name: 'Journal', value: bytes(own.journal_bytes), note: own.free_bytes == null ? '' : `${bytes(own.free_bytes)} free` },
           { name: 'Up', value: span(own.uptime_s), note: `version ${node.version}` },
@@ -54,18 +54,16 @@ export const node = {
 }
 
 /** What would be lost with the disk of a node that is being drained. */
-function progress({ id, host, http }, set) {
-  const { said } = aside(`../mesh/drain?at=${id}`, set)
+function progress({ id, host, http, state }, set) {
+  // It still has the messages that it has handed over, but does not serve them any more.
+  if (state === 'left') return panel({ title: 'Drained', class: 'drain' }, h('p', `${host} has left the mesh, and can be stopped.`))
+  const { said, refused } = aside(`../mesh/drain?at=${id}`, set)
+  if (refused) return panel({ title: 'Draining', class: 'drain' }, h('p', `What is left is not known. ${refused.message}`))
   if (!said) return null
-  const { left, complete, wanted } = said
+  const left = leftOn(host, said)
   return panel(
-    { title: 'Draining', class: 'drain' },
-    h(
-      'p',
-      left > 0
-        ? `${host} alone still has ${counted(left, 'message')}. ${complete} of ${wanted} other nodes have all the others.`
-        : ['Other nodes have everything, and its disk can go. Take it out of the mesh: ', h('code', `bruit drain --wait --node ${http}`)],
-    ),
+    { title: left ? 'Draining' : 'Drained', class: 'drain' },
+    h('p', left ?? ['Other nodes have everything, and its disk can go. Take it out of the mesh: ', h('code', `bruit drain --wait --node ${http}`)]),
   )
 }
 

@@ -2,6 +2,7 @@ import { charted, spark } from '../chart.js'
 import { h } from '../dom.js'
 import { change, count, countSum, counted, rateSum, span, trend } from '../format.js'
 import { labelOf } from '../live.js'
+import { drainOf } from '../map/model.js'
 import { backlogOf, badge, button, figures, findings, heading, isDead, link, listing, nodeLink, panel, ranges, replicaNotes, topicLink, trouble, wallButton } from '../parts.js'
 
 const sum = (list, value) => list.reduce((total, one) => total + value(one), 0)
@@ -63,7 +64,7 @@ export const overview = {
         'div.columns.thirds',
         charted({ Published: sums.published }, data, state, set),
         charted({ Waiting: backlog.waited }, data, state, set),
-        panel({ title: 'Nodes', note: `${nodes.filter((node) => !node.why).length} of ${nodes.length}` }, cells(data)),
+        panel({ title: 'Nodes', note: `${nodes.filter((node) => !node.why).length} of ${nodes.length}` }, cells(data, set)),
       ),
       h(
         'div.columns',
@@ -138,35 +139,35 @@ function checked({ conditions = [], findings: found, pending = [], unanswered = 
 /** Most nodes that are listed by name. */
 const NAMED = 16
 
-const condition = (node) => node.why || (node.draining ? 'draining' : 'responds')
+const condition = (node, set) => node.why || (drainOf(node, set)?.condition ?? 'responds')
 
-function named(node, data) {
+function named(node, data, set) {
   const used = node.why || node.draining ? null : full(node)
   return h(
     'li',
     { class: node.why ? 'bad' : node.draining ? 'in' : 'out' },
     nodeLink(data, node.id, node.host, node.zone && h('span.faint', ` ${node.zone}`)),
-    h('span.soft', { title: condition(node) }, used == null ? condition(node) : `disk ${Math.round(100 * used)} %`),
+    h('span.soft', { title: condition(node, set) }, used == null ? condition(node, set) : `disk ${Math.round(100 * used)} %`),
   )
 }
 
-function cell(node, data) {
+function cell(node, data, set) {
   const state = node.why ? 'down' : node.draining ? 'draining' : node.state
-  const says = `${node.host}: ${condition(node)}`
+  const says = `${node.host}: ${condition(node, set)}`
   return h('li', { class: state, title: says, style: { '--full': full(node) ?? 0 } }, nodeLink(data, node.id, h('span.hidden', says)))
 }
 
 /** A few nodes by name, or else a cell for each, by zone: a thousand of them fit. */
-function cells(data) {
+function cells(data, set) {
   const { nodes, who } = data
-  if (nodes.length <= NAMED) return h('ul.nodes', nodes.map((node) => named(node, data)))
+  if (nodes.length <= NAMED) return h('ul.nodes', nodes.map((node) => named(node, data, set)))
   const zones = Map.groupBy(nodes, (node) => node.zone)
   const size = Math.max(5, Math.min(24, Math.sqrt(12_000 / nodes.length)))
   return [
     h(
       'div.cells',
       { style: { '--size': `${size}px` } },
-      [...zones].map(([zone, members]) => h('div', zone && h('h3', zone), h('ul', members.map((node) => cell(node, data))))),
+      [...zones].map(([zone, members]) => h('div', zone && h('h3', zone), h('ul', members.map((node) => cell(node, data, set))))),
     ),
     h('p.note.foot', `A cell for each node${who.team ? '' : ', filled like its disk'}`),
   ]

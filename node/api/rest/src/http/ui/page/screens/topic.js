@@ -1,7 +1,7 @@
 import { charted, spark } from '../chart.js'
 import { creating, hiding, publishing, ruling } from '../dialogs.js'
 import { h } from '../dom.js'
-import { flow, neighboursOf } from '../flow.js'
+import { flow, isTall, neighboursOf } from '../flow.js'
 import { bytes, count, countSum, counted, rate, rateSum } from '../format.js'
 import { replaying, skipping } from '../history.js'
 import { labelOf } from '../live.js'
@@ -34,14 +34,15 @@ export const topic = {
         ranges(state, set),
         link(['find', name], 'Find…'),
         wallButton([name]),
-        button('Publish…', () => set({ dialog: publishing(tools, name) })),
+        button('Publish…', () => set({ dialog: publishing(tools, name) }), !data.who.publishes && { disabled: true, title: 'Needs the permission publish' }),
         button('Replay…', () => set({ dialog: replaying(tools, name, null, channels) }), may(data)),
         channels.length > 0 && button('Skip…', () => set({ dialog: skipping(tools, name, null, channels) }), may(data)),
-        ruling(data, tools, { paused: topic.paused, waiting: topic.depth, all: topic.waiting }, name),
+        ruling(data, tools, { paused: topic.paused, isEmpty: topic.depth === 0 }, name),
       ),
       findings(data.findings.filter(({ at }) => at[1] === name)),
-      flow(topic, data, routes),
-      h('div.columns.beside', h('div.stack', numbers(topic, data, state, set, tools)), liveTail(name, set)),
+      !isTall(topic, routes) && flow(topic, data, routes),
+      h('div.columns.beside', { key: 'beside' }, h('div.stack', numbers(topic, data, state, set, tools)), liveTail(name, set)),
+      isTall(topic, routes) && flow(topic, data, routes),
     ]
   },
 }
