@@ -62,6 +62,7 @@ mod registrants;
 mod removals;
 mod restamp;
 mod save;
+mod sign_outs;
 mod skipped;
 mod storage;
 mod temporary;

@@ -29,6 +29,7 @@
 //! 13  a node that is no longer listed, but may come back: see `unlisted`
 //! 14  a channel that a node pushes in all topics that match a pattern: see `pushes`
 //! 15  what a node could not pass on as it stopped: see `left_behind`
+//! 16  a session of the web UI that was ended: see `sign_outs`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +57,7 @@ const FEW: usize = 8_192;
 /// What is lost with a note, least first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Worth {
-    /// It says that a key or a node is gone, or when a channel has delivered, and is forgotten after a week.
+    /// It says that a key, a node or a session is gone, or when a channel has delivered, and is forgotten after a week.
     Expiring,
     /// It has been carried out, and matters only to nodes that are away.
     PastOrder,
@@ -113,7 +114,7 @@ impl<'a> Note<'a> {
     fn worth(&self) -> Worth {
         match self {
             _ if self.value.is_empty() || self.is_write_off() || self.is_delivery() => Worth::Expiring,
-            _ if self.is_expiring_retraction() => Worth::Expiring,
+            _ if self.is_expiring_retraction() || self.is_sign_out() => Worth::Expiring,
             _ if self.is_past_order() => Worth::PastOrder,
             _ if self.is_unset_policy() => Worth::PastPolicy,
             _ => Worth::InForce,

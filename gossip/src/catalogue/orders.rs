@@ -142,6 +142,7 @@ impl Note<'_> {
     /// Whether the note is saved with the names.
     pub(super) const fn is_saved(&self) -> bool {
         self.is_delivery()
+            || self.is_sign_out()
             || matches!(
                 self.key,
                 [

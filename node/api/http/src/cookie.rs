@@ -9,6 +9,8 @@
 //! secret, its name and the salt, so every node of the mesh can open the cookie, and none remembers it. While the secret is
 //! changed, the old one opens too. A mesh without a secret has nothing that only its nodes know: there each node draws a key
 //! at its start, and its cookies hold at that node alone.
+//!
+//! The salt also names the session. The mesh remembers the names of those that were ended early.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bruit_config::Config;
@@ -22,6 +24,12 @@ const SALT_LEN: usize = 16;
 
 /// Returns the cluster's secrets as they are now, if it has any.
 type SharedSecrets = Box<dyn Fn() -> Option<Vec<Secret>> + Send + Sync>;
+
+/// What a cookie holds.
+pub(crate) struct Session {
+    pub(crate) id: [u8; SALT_LEN],
+    pub(crate) token: Vec<u8>,
+}
 
 /// Makes and opens the cookies of this node's cluster.
 pub struct Cookies {
@@ -41,8 +49,8 @@ impl Cookies {
         Self { name, cluster, own: Secret::new(env.random()), shared, env: env.clone() }
     }
 
-    /// The token of a request. A cookie that is damaged, of another cluster, or too old counts as none.
-    pub(crate) fn token(&self, headers: &HeaderMap) -> Option<Vec<u8>> {
+    /// The session of a request. A cookie that is damaged, of another cluster, or too old counts as none.
+    pub(crate) fn open(&self, headers: &HeaderMap) -> Option<Session> {
         let cookies = headers.get_all(COOKIE).iter().filter_map(|header| header.to_str().ok());
         let mut pairs = cookies.flat_map(|header| header.split("; ")).filter_map(|pair| pair.split_once('='));
         let (_, value) = pairs.find(|(name, _)| *name == self.name)?;
@@ -53,7 +61,7 @@ impl Cookies {
         let (made, token) = opened.split_first_chunk()?;
         // The clock of the node that made the cookie may be ahead.
         let age = self.env.wall_ms().abs_diff(u64::from_be_bytes(*made));
-        (age < SESSION * 1000).then(|| token.to_vec())
+        (age < SESSION * 1000).then(|| Session { id: *salt, token: token.to_vec() })
     }
 
     /// The text of `Set-Cookie` that has a browser keep `token`.
@@ -117,6 +125,10 @@ mod tests {
         Cookies::new(&config, &env, Box::new(|| None))
     }
 
+    fn token_in(cookies: &Cookies, headers: &HeaderMap) -> Option<Vec<u8>> {
+        cookies.open(headers).map(|session| session.token)
+    }
+
     fn headers(cookie: &str) -> HeaderMap {
         HeaderMap::from_iter([(COOKIE, HeaderValue::from_str(cookie).unwrap())])
     }
@@ -132,7 +144,7 @@ mod tests {
         let sent = headers(&format!("a=b; {}; c=d", set.split(';').next().unwrap()));
         for (later, counts) in [(0, true), (SESSION - 1, true), (SESSION, false), (10 * SESSION, false)] {
             clock.0.store(1_800_000_000 + later, Relaxed);
-            assert_eq!(cookies.token(&sent).as_deref(), counts.then_some(&b"s3cret"[..]), "{later}");
+            assert_eq!(token_in(&cookies, &sent).as_deref(), counts.then_some(&b"s3cret"[..]), "{later}");
         }
     }
 
@@ -142,7 +154,7 @@ mod tests {
         let shop = cookies("shop", &clock);
         let set = shop.keep(b"s3cret").unwrap();
         let (name, value) = set.split(';').next().and_then(|pair| pair.split_once('=')).unwrap();
-        let token = |value: &str| shop.token(&headers(&format!("{name}={value}")));
+        let token = |value: &str| token_in(&shop, &headers(&format!("{name}={value}")));
         assert!(token(value).is_some());
         let sealed = BASE64.decode(value).unwrap();
         for place in 0..sealed.len() {
@@ -155,9 +167,13 @@ mod tests {
         assert_eq!(token(&BASE64.encode("s3cret")), None);
 
         let bank = cookies("bank", &clock);
-        assert_eq!(bank.token(&headers(&set)), None);
-        assert_eq!(bank.token(&headers(&format!("{}={value}", bank.name))), None);
+        assert_eq!(token_in(&bank, &headers(&set)), None);
+        assert_eq!(token_in(&bank, &headers(&format!("{}={value}", bank.name))), None);
         let restarted = cookies("shop", &clock);
-        assert_eq!(restarted.token(&headers(&set)), None, "without a secret, each start has its own key");
+        assert_eq!(
+            token_in(&restarted, &headers(&set)),
+            None,
+            "without a secret, each start has its own key"
+        );
     }
 }

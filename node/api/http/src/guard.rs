@@ -24,7 +24,7 @@ use ring::digest;
 use tokio::time::sleep;
 
 use super::{
-    cookie::Cookies,
+    cookie::{Cookies, Session},
     gate,
     header_text::header_text,
     own::Own,
@@ -47,6 +47,7 @@ pub struct Guard {
     /// Whether reading needs a token too.
     all: bool,
     pub cookies: Cookies,
+    mesh: MeshHandle,
     /// Decisions of servers, by a digest of the client and its secret.
     known: Mutex<BTreeMap<Vec<u8>, Decision>>,
 }
@@ -62,9 +63,9 @@ impl Guard {
     ) -> Option<Arc<Self>> {
         let all = config.auth.http == HttpGuard::All;
         let (auth, gate) = (Arc::clone(auth?), Arc::clone(gate));
-        let mesh = mesh.clone();
-        let cookies = Cookies::new(config, env, Box::new(move || mesh.keys().secrets()));
-        Some(Arc::new(Self { auth, gate, all, cookies, known: Mutex::default() }))
+        let of_keys = mesh.clone();
+        let cookies = Cookies::new(config, env, Box::new(move || of_keys.keys().secrets()));
+        Some(Arc::new(Self { auth, gate, all, cookies, mesh: mesh.clone(), known: Mutex::default() }))
     }
 
     /// Whether the guard refuses anybody. Under `--trust any`, it only takes notes.
@@ -124,7 +125,32 @@ impl Guard {
     }
 
     fn token_of<'a>(&self, request: &'a Parts) -> Option<Cow<'a, [u8]>> {
-        bearer(request).map(Cow::from).or_else(|| self.cookies.token(&request.headers).map(Cow::from))
+        bearer(request)
+            .map(Cow::from)
+            .or_else(|| self.session(request).map(|session| Cow::from(session.token)))
+    }
+
+    /// The session of a request's cookie, unless it was ended.
+    fn session(&self, request: &Parts) -> Option<Session> {
+        self.cookies.open(&request.headers).filter(|session| !self.mesh.notes().has_signed_out(&session.id))
+    }
+
+    /// The name of that session. It opens nothing.
+    pub fn session_id(&self, request: &Parts) -> Option<[u8; 16]> {
+        self.session(request).map(|session| session.id)
+    }
+
+    /// End that session at all nodes, for whoever has its cookie.
+    ///
+    /// # Errors
+    /// The mesh has no room to remember it.
+    pub async fn end_session(&self, request: &Parts) -> Result<(), ApiError> {
+        let Some(session) = self.session_id(request) else { return Ok(()) };
+        if self.mesh.notes().note_sign_out(session).await {
+            return Ok(());
+        }
+        let why = "Too many sessions were ended in the last week. To end this one, revoke its token.";
+        Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()))
     }
 
     /// Resolves once the token of a request that waits has lost its `right`. It keeps nothing of the request's buffers.
@@ -150,12 +176,16 @@ impl Guard {
         let Some((secret, asker)) = secret.filter(|_| self.is_enforced()).zip(asker(request)) else {
             return Box::pin(std::future::pending());
         };
-        let auth = Arc::clone(&self.auth);
+        let (auth, mesh) = (Arc::clone(&self.auth), self.mesh.clone());
+        let session = self.session_id(request).filter(|_| signed.is_none() && bearer(request).is_none());
         let mut is_of_file = auth.file_precedes_servers(&secret);
         let mut last = self.remembered(&asker, &secret).filter(|_| !is_of_file);
         Box::pin(async move {
             loop {
                 sleep(RECHECK).await;
+                if session.is_some_and(|session| mesh.notes().has_signed_out(&session)) {
+                    return;
+                }
                 if last.as_ref().is_some_and(|decision| auth.is_current(decision)) {
                     continue;
                 }

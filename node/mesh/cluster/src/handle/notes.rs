@@ -1,4 +1,4 @@
-//! What the mesh remembers of logs: their homes, deliveries, cancellations and ends.
+//! What the mesh remembers of logs: their homes, deliveries, cancellations and ends. Also who has signed out.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -56,6 +56,22 @@ impl Notes<'_> {
     /// Whether that was noted of this life of an owner.
     pub fn are_copies_finished(&self, owner: &Peer) -> bool {
         self.mesh.core.state.lock().mesh.are_copies_finished(owner)
+    }
+
+    /// End a session of the web UI. Wait until the live nodes have heard of that, and until it is on this node's disk if that works.
+    /// Return whether there was room to remember it.
+    #[bruit_env::compiled_once]
+    pub async fn note_sign_out(&self, session: [u8; 16]) -> bool {
+        let Some(news) = self.mesh.core.with_mesh(|mesh, now| mesh.note_sign_out(now, &session)) else {
+            return false;
+        };
+        tokio::join!(biased; commands::spread(&self.mesh.changes, news), self.mesh.core.saves.settled_at_first_try());
+        true
+    }
+
+    /// Whether that was done, at any node.
+    pub fn has_signed_out(&self, session: &[u8; 16]) -> bool {
+        self.mesh.core.state.lock().mesh.has_signed_out(session)
     }
 
     /// Remember that messages of a `log` were cancelled. As with an ack, nobody waits for the disk or the replicas.

@@ -101,12 +101,14 @@ function here() {
 
 const missing = (name) => [heading('Not found'), h('p.empty', `There is no screen at “${name}”.`)]
 
+const ownAddress = ({ node, nodes }) => nodes.find(({ id }) => id === node)?.http
+
 function content() {
   const { place, names, path, parameters, screen } = here()
   if (!screen) return missing(path)
   // A screen that is still being asked for is a frame with its title.
   if (shown?.path !== path) return [heading(names.at(-1) ?? places[place].name), screen === wall && gone && absence()]
-  return screen.draw(shown.data, state, set, names, screen === wall ? { parameters, goneSince: gone && heard } : { set, refresh })
+  return screen.draw(shown.data, state, set, names, screen === wall ? { parameters, goneSince: gone && heard } : { set, refresh, at: ownAddress(shown.data) })
 }
 
 function draw() {

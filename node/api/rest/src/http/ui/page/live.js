@@ -67,19 +67,25 @@ export const post = (path, parameters, body) => ask(`../${path}?${query(paramete
 const [HOLDS, SEARCH] = [10_000, 15_000]
 let asides = new Map()
 
+/** For what makes the nodes search or count. */
+export const askPatiently = (path, options) => ask(path, { signal: AbortSignal.timeout(SEARCH), ...options })
+
+/** Whether the token is the reason. What it has fetched before is then not shown any more. */
+export const isDenied = ({ status }) => status === 401 || status === 403
+
 /**
  * What the node says at another path, asked for again from time to time while a screen shows it: `said`, or why not in
  * `refused`. Both are missing until the first answer.
  */
-export function aside(path, set, options) {
+export function aside(path, set) {
   const known = asides.get(path)
   if (known && performance.now() < known.until) return known
   const next = { ...known, until: Infinity }
   asides.set(path, next)
-  ask(path, { signal: AbortSignal.timeout(SEARCH), ...options })
+  askPatiently(path)
     .then(
       (said) => Object.assign(next, { said, refused: null }),
-      (refused) => Object.assign(next, { refused }),
+      (refused) => Object.assign(next, { refused }, isDenied(refused) && { said: undefined }),
     )
     .then(() => {
       next.until = performance.now() + HOLDS

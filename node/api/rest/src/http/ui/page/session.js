@@ -24,24 +24,38 @@ export function stored(storage, name) {
 
 /** The token lies with its tab until that shows a wall. */
 const [ofTab, ofWall] = [stored('sessionStorage', 'token'), stored('localStorage', 'token')]
-/** The token that was just typed, until a node has said what it allows. */
-let typed = null
 let retryAt = 0
+
+/** Screens keep messages, searches and drafts in many places. Loading the page anew drops all of them. */
+export const dropEverything = () => location.reload()
+
+/** Other tabs have the same cookie, and a hidden one asks nothing. */
+const tabs = new BroadcastChannel(`bruit ${location.pathname}`)
+tabs.onmessage = () => {
+  ofTab.set(null)
+  dropEverything()
+}
+
+function changeUser() {
+  tabs.postMessage(null)
+  dropEverything()
+}
 
 export async function signIn(token) {
   await ask('login', { method: 'POST', body: token })
-  typed = token
+  const who = await ask('data').then(({ who }) => who, () => null)
+  ofTab.set(who?.reads_only ? token : null)
+  changeUser()
 }
 
 export async function signOut() {
   for (const place of [ofTab, ofWall]) place.set(null)
   await ask('logout', { method: 'POST' })
+  changeUser()
 }
 
 /** Call this with each answer. */
-export function keepToken(who, isWall) {
-  if (typed) ofTab.set(who.reads_only ? typed : null)
-  typed = null
+export function keepToken(isWall) {
   if (isWall && ofTab.get() && ofTab.get() !== ofWall.get()) ofWall.set(ofTab.get())
   retryAt = 0
 }

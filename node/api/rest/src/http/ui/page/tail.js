@@ -2,7 +2,7 @@
 
 import { h } from './dom.js'
 import { clock, count } from './format.js'
-import { ask, query } from './live.js'
+import { ask, isDenied, query } from './live.js'
 import { brief, headerLines, read, size, whole } from './messages.js'
 import { button, icon, panel, search } from './parts.js'
 
@@ -10,7 +10,7 @@ const EVERY = 1000
 /** Most messages of a look on average, most that are kept, and most bytes of each. */
 const [NEW, KEPT, CUT] = [20, 200, 65_536]
 
-const fresh = { topic: null, messages: [], paused: false, filter: '', open: null, seen: 0, passed: 0, refused: null }
+const fresh = { topic: null, messages: [], paused: false, filter: '', open: null, seen: 0, passed: 0, refused: null, hint: null }
 let tail = fresh
 let after = null
 /** How many the next look may bring. Quiet looks save up for a burst, as from a node that was cut off. */
@@ -40,6 +40,7 @@ async function look(set) {
       allowance = first ? KEPT : Math.min(allowance - came.length + NEW, KEPT)
       change(set, {
         refused: null,
+        hint: found.hint,
         messages: [...came, ...tail.messages].slice(0, KEPT),
         // Half of what was before is forgotten, so that the share follows the traffic.
         seen: tail.seen / 2 + came.length,
@@ -48,7 +49,8 @@ async function look(set) {
     } catch (error) {
       if (mine !== round) return
       if (error.status === 404) after = null
-      else change(set, { refused: error.status === 401 || error.status === 403 ? 'Your token may not read the messages of this topic.' : null })
+      else if (isDenied(error)) change(set, { messages: [], refused: 'Your token may not read the messages of this topic.' })
+      else change(set, { refused: error.status === 400 ? error.message : null })
     }
   }
   timer = setTimeout(look, EVERY, set)
@@ -75,11 +77,11 @@ export function liveTail(topic, set) {
     tail = { ...fresh, topic }
     look(set)
   }
-  const { messages, paused, filter, open, refused, seen, passed } = tail
+  const { messages, paused, filter, open, refused, hint, seen, passed } = tail
   const share = seen > 0 ? Math.round(passed / seen) : 1
   const find = ({ target }) => {
     after = null
-    change(set, { filter: target.value, messages: [], seen: 0, passed: 0 })
+    change(set, { filter: target.value, messages: [], seen: 0, passed: 0, hint: null })
     look(set)
   }
   return panel(
@@ -108,7 +110,7 @@ export function liveTail(topic, set) {
         ),
       ),
       messages.length === 0 &&
-        h('li.empty', refused ?? (filter ? `No message with “${filter}” among the latest.` : 'Waiting for the next message…')),
+        h('li.empty', refused ?? (hint ? `Hint: ${hint}.` : filter ? `No message with “${filter}” among the latest.` : 'Waiting for the next message…')),
     ),
   )
 }
