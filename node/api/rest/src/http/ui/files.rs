@@ -23,12 +23,13 @@ const INDEX: &str = include_str!("page/index.html");
 const STYLE: &str =
     concat!(include_str!("page/theme.css"), include_str!("page/ui.css"), include_str!("page/drawings.css"));
 /// Each comes after those that it imports.
-static MODULES: [(&str, &str); 29] = files![
+static MODULES: [(&str, &str); 30] = files![
     "dom.js",
     "live.js",
     "format.js",
     "parts.js",
     "confirm.js",
+    "losses.js",
     "dialogs.js",
     "chart.js",
     "history.js",

@@ -1,30 +1,57 @@
 // The frame of every dialog: what will happen, which command does the same, and the last step.
 
 import { h } from './dom.js'
-import { aside } from './live.js'
 import { button } from './parts.js'
 
 /** Nodes count once nobody has typed for so long. */
 const PAUSE = 300
 let settling
 
+/** How long a count holds, in ms. */
+const HOLDS = 10_000
+/** The count of the dialog that is open. Each dialog begins without one, so none shows what an earlier one was told. */
+let latest = null
+
+/** What `counts` has `said` for a form, or why it was `refused`. Both are missing until the first answer. */
+function countOf(counts, form, set) {
+  const key = JSON.stringify({ ...form, typed: undefined })
+  const known = latest?.counts === counts && latest.key === key ? latest : null
+  if (known && performance.now() < known.until) return known
+  const mine = (latest = { ...known, counts, key, until: Infinity })
+  Promise.try(counts, form, () => mine === latest && document.querySelector('dialog[open]') != null)
+    .then(
+      (said) => ({ said: said ?? null, refused: null }),
+      (refused) => ({ said: undefined, refused }),
+    )
+    .then((outcome) => {
+      Object.assign(mine, outcome, { until: performance.now() + HOLDS })
+      set({})
+    })
+  return mine
+}
+
+/** A longer command is folded, or it would push the buttons out of view. */
+const COMMAND_MAX = 400
+
+const commandOf = (text) =>
+  text.length > COMMAND_MAX ? h('details', h('summary', 'The command'), h('pre', { tabindex: '0' }, text)) : h('pre', text)
+
 /**
  * Asks before something is done; what cannot be undone wants a name `typed`. `act(form)` does it and returns what to say.
- * `says`, `command`, `doing` and fields may be functions of what the form holds. `counts(form)` is a path where the nodes say
- * what would happen, or nothing: they get its answer too, and the last step waits for it. It is asked by `method`.
+ * `says`, `command`, `doing` and fields may be functions of what the form holds. `counts(form, isWanted)` asks the nodes what would
+ * happen: all these get its answer too, and the last step waits for it. `leaving` is the word for doing nothing.
  */
 export const confirm =
-  ({ set, refresh, title, says, command, typed, doing, act, counts, method = 'POST' }, ...fields) =>
+  ({ set, refresh, at, title, says, command, typed, doing, act, counts, leaving = 'Cancel' }, ...fields) =>
   ({ form, settled, busy }) => {
-    const path = counts?.(settled)
-    const found = path ? aside(path, set, { method }) : {}
+    const found = counts ? countOf(counts, settled, set) : {}
     const now = (part) => (typeof part === 'function' ? part(form, found.said) : part)
-    const isCounted = !counts || (form === settled && (!path || found.said))
+    const isCounted = !counts || (form === settled && found.said !== undefined)
     const submit = async (event) => {
       event.preventDefault()
       set({ busy: true, fault: null })
       try {
-        const said = await act(Object.fromEntries(new FormData(event.target)))
+        const said = await act(Object.fromEntries(new FormData(event.target)), found.said)
         set({ dialog: null, said })
         refresh(true)
       } catch (error) {
@@ -44,11 +71,11 @@ export const confirm =
       now(says) && h('p', { 'aria-live': 'polite' }, now(says)),
       fields.map(now),
       typed && field(form, 'typed', ['Type ', h('code', typed), ' to go on'], { autofocus: true }),
-      now(command) && h('pre', now(command)),
+      now(command) && commandOf(aimed(now(command), at)),
       form === settled && found.refused && h('p.fault.bad', { role: 'alert' }, found.refused.message),
       h(
         'footer',
-        button('Cancel', () => set({ dialog: null })),
+        button(leaving, () => set({ dialog: null })),
         h('button', { class: typed ? 'danger' : 'main', disabled: busy || !isCounted || (typed && form.typed !== typed) }, now(doing)),
       ),
     )
@@ -67,6 +94,9 @@ export async function atOnce({ set, refresh }, act) {
   }
   refresh(true)
 }
+
+/** A command, or a list of them, for the node `at` this address. Without it they would change the mesh of whoever pastes them. */
+export const aimed = (commands, at) => [commands].flat().map((command) => (at ? `${command} --node ${quoted(at)}` : command)).join('\n')
 
 /** A word of a command, as a shell takes it. */
 export const quoted = (text) => (/^[\w.,:@%+=/-]+(#ephemeral)?$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`)

@@ -3,9 +3,10 @@
 
 import { atOnce, confirm, field } from './confirm.js'
 import { h } from './dom.js'
-import { count, counted } from './format.js'
-import { ask, post, query } from './live.js'
-import { address, button, facts, may } from './parts.js'
+import { countedExactly, exactly } from './format.js'
+import { ask, askPatiently, post, query } from './live.js'
+import { clientsNow, connected, contentsOf, notWaiting, strandedOn, unheard } from './losses.js'
+import { address, button, facts, isForWorkers, may } from './parts.js'
 
 const nodes = (places) => (places.length === 1 ? places[0].host : `${places.length} nodes`)
 
@@ -14,7 +15,7 @@ function told(name, state, report) {
   const done = report?.done ?? []
   const missing = report?.missing ?? []
   const dropped = done.reduce((sum, place) => sum + place.messages, 0)
-  const messages = dropped > 0 ? ` ${count(dropped)} ${dropped === 1 ? 'message is' : 'messages are'} gone.` : ''
+  const messages = dropped > 0 ? ` ${exactly(dropped)} ${dropped === 1 ? 'message is' : 'messages are'} gone.` : ''
   const late = missing.map((place) => place.host).join(', ')
   const follows = late && ` ${late} ${missing.length === 1 ? 'follows when it is' : 'follow when they are'} back.`
   const stay = report?.messages_may_stay ? ' Messages that have no copy in reach stay: repeat this then.' : ''
@@ -48,29 +49,48 @@ const pausing = (tools, topic, channel) =>
 /** Resuming does no harm, so nobody is asked. */
 const resume = (tools, topic, channel) => atOnce(tools, change(tools, 'Unpause', 'running again', topic, channel).act)
 
-const emptying = (tools, waiting, topic, channel) =>
+/** `says` of a dialog that waits for a count. */
+const onceCounted = (says) => (_, found) => (found == null ? 'Counting…' : says(found))
+
+const emptying = (tools, topic, channel) =>
   confirm({
     ...change(tools, 'Empty', 'empty', topic, channel),
     typed: channel ?? topic,
-    says: channel
-      ? `Drops ${counted(waiting, 'unfinished message')} of this channel on all nodes. Other channels of ${topic} keep theirs.`
-      : `Drops what waits for a first channel, ${counted(waiting, 'message')} on all nodes. Channels keep theirs.`,
+    counts: () => contentsOf(topic, channel),
+    says: onceCounted((found) => [
+      channel
+        ? [`Drops ${countedExactly(found.inside, 'unfinished message')} of this channel on all nodes.`, notWaiting(found), ` Other channels of ${topic} keep theirs.`]
+        : `Drops what no channel has received yet, ${countedExactly(found.outside, 'message')} on all nodes. Channels keep theirs.`,
+      unheard(found),
+    ]),
   })
 
-const deleting = (tools, waiting, topic, channel) =>
+const deleting = (tools, topic, channel, heldIn) =>
   confirm({
     ...change(tools, 'Delete', 'deleted', topic, channel),
     typed: channel ?? topic,
-    says: `Deletes ${channel ? 'it' : 'all its channels'} and ${counted(waiting, 'unfinished message')} on all nodes. This cannot be undone.`,
+    counts: async () => {
+      const [contents, clients] = await Promise.all([contentsOf(topic, channel, heldIn), clientsNow()])
+      const consumers = clients.filter((one) => one.topic === topic && (!channel || one.channel === channel) && !isForWorkers(one))
+      return { ...contents, names: [...new Set(consumers.map((one) => one.id || one.address))].toSorted() }
+    },
+    says: onceCounted((found) => [
+      `Deletes ${channel ? 'it' : 'all its channels'} and ${countedExactly(found.inside + (channel ? 0 : found.outside), 'unfinished message')} on all nodes.`,
+      notWaiting(found),
+      ' This cannot be undone.',
+      found.dead > 0 && ` The channel ${heldIn} stays, with ${countedExactly(found.dead, 'dead letter')}.`,
+      unheard(found),
+      h('b', connected(found)),
+    ]),
   })
 
-/** The buttons that a topic and a channel have in common. `waiting` messages go when it is emptied, `all` when it is deleted. */
-export const ruling = (data, tools, { paused, waiting, all }, ...names) => {
-  const asking = (text, dialog) => button(text, () => tools.set({ dialog: dialog() }), may(data))
+/** The buttons that a topic and a channel have in common. `heldIn` is the channel with the latter's dead letters. */
+export const ruling = (data, tools, { paused, isEmpty, heldIn }, topic, channel) => {
+  const asking = (text, dialog) => button(text, () => tools.set({ dialog: dialog(tools, topic, channel, heldIn) }), may(data))
   return [
-    paused ? button('Resume', () => resume(tools, ...names), may(data)) : asking('Pause…', () => pausing(tools, ...names)),
-    waiting > 0 && asking('Empty…', () => emptying(tools, waiting, ...names)),
-    asking('Delete…', () => deleting(tools, all, ...names)),
+    paused ? button('Resume', () => resume(tools, topic, channel), may(data)) : asking('Pause…', pausing),
+    !isEmpty && asking('Empty…', emptying),
+    asking('Delete…', deleting),
   ]
 }
 
@@ -95,9 +115,11 @@ export const closing = (tools, client) =>
   confirm({
     ...tools,
     title: `Close the connection of ${client.id || client.address}?`,
-    says: client.topic
-      ? `What it holds goes to the other consumers at once: ${counted(client.in_flight, 'message')}. It may connect again.`
-      : 'It may connect again.',
+    counts: async () => (await clientsNow()).find(({ at, address }) => at === client.at && address === client.address) ?? {},
+    says: onceCounted(({ topic, in_flight }) => [
+      topic && `What it holds goes to the other consumers at once: ${countedExactly(in_flight, 'message')}. `,
+      'It may connect again.',
+    ]),
     doing: 'Close connection',
     act: async () => {
       await post('mesh/disconnect', { client: client.address, at: client.at })
@@ -105,14 +127,32 @@ export const closing = (tools, client) =>
     },
   })
 
+/** What a drain has yet to do, by its own account. `null` if nothing. */
+export function leftOn(host, { left, history, only_changes, waits_for, complete, wanted }) {
+  if (left === 0) return null
+  return [
+    !only_changes && `${host} alone still has ${countedExactly(left, 'message')}${history > 0 ? `, ${exactly(history)} of them history` : ''}. `,
+    waits_for
+      ? `The drain waits for ${waits_for}.`
+      : wanted > 0
+        ? `${complete} of ${wanted} other nodes have all that is copied.`
+        : 'No other node keeps copies, so they stay until they are finished or dropped.',
+  ]
+}
+
 export const draining = (tools, node) =>
   confirm({
     ...tools,
     title: node.draining ? `Stop draining ${node.host}?` : `Drain ${node.host}?`,
+    counts: !node.draining && (() => askPatiently(`../mesh/drain?at=${node.id}`)),
     says: node.draining
       ? 'It takes publishes again.'
-      : `It takes no more publishes. What waits there, ${counted(node.sums.waiting, 'message')}, goes out to consumers; then it can be stopped without a loss.`,
-    command: `bruit drain --node ${node.http}${node.draining ? ' --cancel' : ' --wait'}`,
+      : onceCounted((drain) => [
+          'It takes no more publishes, and gives what it has to consumers or to other nodes. ',
+          leftOn(node.host, drain) ?? 'No message would be lost with its disk now.',
+        ]),
+    command: `bruit drain ${node.draining ? '--cancel' : '--wait'}`,
+    at: node.http,
     doing: node.draining ? 'Take publishes again' : 'Drain node',
     act: async () => {
       await post('mesh/drain', { at: node.id, cancel: node.draining ? 1 : null })
@@ -125,7 +165,11 @@ export const forgetting = (tools, node) =>
     ...tools,
     title: `Forget ${node.host}?`,
     typed: node.host,
-    says: `All nodes forget it. ${node.lost > 0 ? `What waits there is lost unless it comes back: ${counted(node.lost, 'message')}.` : ''}`,
+    counts: () => strandedOn(node.id),
+    says: onceCounted((stranded) => [
+      'All nodes forget it.',
+      stranded > 0 && ` It was last known to have ${countedExactly(stranded, 'message')}. They are lost unless it comes back, or a replica is about to take over.`,
+    ]),
     command: `bruit members --forget ${node.id}`,
     doing: 'Forget node',
     act: async () => {
@@ -171,6 +215,7 @@ export const adding = (tools, { nodes, node, cluster }) => {
     title: 'Add a node',
     says: 'Start it with a copy of the secret of this mesh:',
     command,
+    at: null,
     doing: 'Copy',
     act: async () => {
       await navigator.clipboard.writeText(command)
@@ -212,19 +257,35 @@ export const keyList =
     h('footer', button('Close', () => set({ dialog: null }), { class: 'main' })),
   )
 
+/** It stays until it is closed, since whoever misses it walks away from an open session. */
+export const stillSignedIn =
+  ({ set }, why, again) =>
+  () =>
+    h(
+      'form',
+      { method: 'dialog', key: 'signed in' },
+      h('h2', 'You are still signed in'),
+      h('p', why),
+      h('footer', button('Close', () => set({ dialog: null })), button('Try again', again, { class: 'main' })),
+    )
+
 /** What was typed last stays for the next message. */
 let last = { body: '{"hello": "world"}', lines: '' }
 
 /** The lines `name: value` as headers of a request. In base64 they may hold any text, and names that browsers keep for themselves. */
-const headersOf = (lines) =>
-  lines
+function headersOf(lines) {
+  const names = new Set()
+  return lines
     .split('\n')
     .filter((line) => line.trim())
     .map((line) => {
       const [, name, value] = /^\s*([\w.-]+)\s*:(.*)$/.exec(line.trimEnd()) ?? []
       if (!name) throw new Error(`“${line}” is no header: write NAME: VALUE.`)
+      if (names.has(name.toLowerCase())) throw new Error(`The header ${name} is given twice: a message has each only once.`)
+      names.add(name.toLowerCase())
       return [`Bruit-Base64-${name}`, btoa(String.fromCharCode(...new TextEncoder().encode(value.trim())))]
     })
+}
 
 export const publishing = (tools, topic) =>
   confirm(

@@ -15,6 +15,9 @@ export const exactly = (n) => exact.format(n)
 /** 1 topic · 4,812 topics */
 export const counted = (n, noun) => `${count(n)} ${noun}${n === 1 ? '' : 's'}`
 
+/** 48,213 messages, before and after something is done to them */
+export const countedExactly = (n, noun) => `${exactly(n)} ${noun}${n === 1 ? '' : 's'}`
+
 /** 4,812/s */
 export const rate = (n) => `${n > 0 && n < 9.95 ? n.toFixed(1) : count(n)}/s`
 

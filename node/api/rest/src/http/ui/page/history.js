@@ -3,13 +3,14 @@
 
 import { confirm, field, quoted } from './confirm.js'
 import { h } from './dom.js'
-import { counted } from './format.js'
-import { ask, query } from './live.js'
+import { countedExactly as counted, exactly } from './format.js'
+import { askPatiently, query } from './live.js'
+import { contentsOf } from './losses.js'
 
-/** How long the nodes may take to look into bodies. */
-const TIMEOUT = 15_000
+/** Most ids in one request. Proxies refuse an address of more than 8 KB. */
+const IDS_AT_ONCE = 300
 
-const total = (report) => report.done.reduce((sum, place) => sum + place.messages, 0)
+const inParts = (ids) => Array.from({ length: Math.ceil(ids.length / IDS_AT_ONCE) }, (_, at) => ids.slice(at * IDS_AT_ONCE, (at + 1) * IDS_AT_ONCE).join(','))
 
 /** The node reads times as they are typed. Those without a zone are the ones of whoever looks. */
 const zone = Intl.DateTimeFormat().resolvedOptions().timeZone
@@ -22,23 +23,46 @@ const period = ({ from, to }) => {
 }
 
 /**
- * Puts a request until no part of the messages is left. Each node stops a search for a text at another time, so a dry run finds
- * out how far all of them get, and the request ends there. Otherwise some messages would be taken twice.
+ * Puts a request until no part of the messages is left, and yields each report. Each node stops a search for a text at another
+ * time, so a dry run finds out how far all of them get, and the request ends there. Otherwise some messages would be taken twice.
  */
-async function pick(verb, wanted) {
-  const send = (more) => ask(`../messages/${verb}?${query({ ...wanted, ...more })}`, { method: 'POST', signal: AbortSignal.timeout(TIMEOUT) })
+async function* reports(verb, wanted) {
+  const send = (more) => askPatiently(`../messages/${verb}?${query({ ...wanted, ...more })}`, { method: 'POST' })
   const isFurther = (time) => time != null && !(time <= wanted.from)
-  const searches = wanted.contains || wanted.only
-  let number = 0
   for (;;) {
-    const trial = searches ? await send({ dry: true }) : {}
-    const report = await send(isFurther(trial.next_ms) ? { to: trial.next_ms } : {})
-    number += total(report)
-    const next = report.next_ms ?? trial.next_ms
-    if (!isFurther(next)) return { number, missing: report.missing }
-    wanted = { ...wanted, from: next, to: (searches ? trial : report).to }
+    const trial = wanted.contains || wanted.only ? await send({ dry: true }) : null
+    const isCut = isFurther(trial?.next_ms)
+    const report = trial && wanted.dry && !isCut ? trial : await send(isCut ? { to: trial.next_ms } : {})
+    const { from, to } = trial ?? report
+    yield { ...report, from, to }
+    const next = report.next_ms ?? trial?.next_ms
+    if (!isFurther(next)) return
+    wanted = { ...wanted, from: next, to }
   }
 }
+
+/** The sums of all reports, with the times of the first. A dry run takes the same way, but ends once nobody wants it. */
+async function pick(verb, { ids, ...wanted }, isWanted = () => true) {
+  const all = []
+  for (const id of ids ? inParts(ids) : [null]) {
+    for await (const report of reports(verb, { ...wanted, id })) {
+      all.push(report)
+      if (!isWanted()) return null
+    }
+  }
+  const sum = (numbers) => all.flatMap(numbers).reduce((sum, number = 0) => sum + number, 0)
+  return {
+    ...all[0],
+    ...Object.fromEntries(['deferred', 'unreached', 'retries', 'scheduled'].map((name) => [name, sum((report) => [report[name]])])),
+    number: sum(({ done }) => done.map((place) => place.messages)),
+    copies: sum(({ routed = {} }) => Object.values(routed)),
+    shared_with: [...new Set(all.flatMap(({ shared_with = [] }) => shared_with))],
+    away: [...new Set(all.flatMap(({ missing }) => missing.map(({ host }) => host)))],
+  }
+}
+
+/** Whether a request would create its channel. Its name may be mistyped, or it may have been deleted. */
+const isNewChannel = async ({ topic, channel, create }) => Boolean(create) && (await contentsOf(topic, channel)).channels === 0
 
 /**
  * A dialog about messages. `wanted(form)` are the parameters of the request, `tells(number, report)` what will become of so many
@@ -48,19 +72,29 @@ const picking = ({ verb, wanted, tells, told, doing, ...more }, ...fields) =>
   confirm(
     {
       ...more,
-      counts: (form) => `../messages/${verb}?${query({ ...wanted(form), dry: true })}`,
+      counts: async (form, isWanted) => {
+        const request = wanted(form)
+        const report = await pick(verb, { ...request, dry: true }, isWanted)
+        return report && { ...report, created: (await isNewChannel(request)) && request.channel }
+      },
       says: (_, report) => {
         if (!report) return 'Counting…'
-        const away = report.missing.map(({ host }) => host).join(', ')
-        // A search looks through a part of the messages at a time.
-        const isPart = report.next_ms != null && total(report) > 0
-        const gone = report.gone && ` Some from before ${new Date(report.gone.before_ms).toLocaleString('sv')} are gone: ${report.gone.why}.`
-        return [isPart && 'At least ', tells(total(report), report), period(report), gone, away && ` Without those on ${away}, which does not respond.`]
+        const { number, gone, away, created, hint } = report
+        return [
+          tells(number, report),
+          period(report),
+          gone && ` Some from before ${new Date(gone.before_ms).toLocaleString('sv')} are gone: ${gone.why}.`,
+          away.length > 0 && ` Without those on ${away.join(', ')}, which does not respond.`,
+          hint && ` Hint: ${hint}.`,
+          created && h('b', ` There is no channel ${created}. This creates it, and it gets every new message of the topic too.`),
+        ]
       },
-      doing: (_, report) => (report && total(report) > 0 ? `${doing} ${counted(total(report), 'message')}` : doing),
-      act: async (form) => {
-        const { number, missing } = await pick(verb, wanted(form))
-        return [told(number), ...missing.map(({ host }) => `${host} did not respond.`)].join(' ')
+      doing: (_, report) => (report?.number > 0 ? `${doing} ${counted(report.number, 'message')}` : doing),
+      act: async (form, { from, to }) => {
+        // “now” and “-1h” mean the times that were counted and shown.
+        const request = wanted(form)
+        const { number, away } = await pick(verb, { ...request, from: from ?? request.from, to: to ?? request.to })
+        return [told(number), ...away.map((host) => `${host} did not respond.`)].join(' ')
       },
     },
     ...fields,
@@ -122,9 +156,9 @@ export const skipping = (tools, topic, channel, channels) => {
       title: `Skip messages of ${channel ?? topic}`,
       verb: 'finish',
       wanted: (form) => ({ topic, ...values(form), zone }),
-      tells: (number) =>
+      tells: (number, { deferred }) =>
         number > 0
-          ? `${counted(number, 'message')} will not be delivered. What consumers hold is left to them; a replay brings the others back for as long as the topic has them.`
+          ? `${counted(number, 'message')} will not be delivered${deferred > 0 ? `, including ${exactly(deferred)} scheduled or deferred` : ''}. What consumers hold is left to them; a replay brings the others back for as long as the topic has them.`
           : 'No messages wait there.',
       told: (number) => `${counted(number, 'message')} skipped.`,
       command: (form) => {
@@ -145,11 +179,15 @@ export const cancelling = (tools, topic, id) =>
     ...tools,
     title: `Cancel this message of ${topic}?`,
     verb: 'cancel',
-    wanted: () => ({ topic, id }),
-    tells: (number) => (number > 0 ? 'No channel will deliver it.' : 'It is not scheduled any more.'),
+    wanted: () => ({ topic, ids: [id] }),
+    tells: (number, { unreached, copies }) => [
+      number > 0 ? 'No channel will deliver it.' : unreached > 0 ? 'It has reached no channel yet: resume the topic, and cancel it then.' : 'It is not scheduled any more.',
+      copies > 0 && ` That also cancels ${counted(copies, 'message')} in the topics to which routes have copied it.`,
+    ],
     told: (number) => `${counted(number, 'message')} cancelled.`,
     command: `bruit cancel ${topic} --id ${id}`,
     doing: 'Cancel',
+    leaving: 'Keep it',
   })
 
 /** What promoted messages have been waiting for. */
@@ -171,35 +209,39 @@ export const promoting = (tools, topic, channel) =>
     contains,
   )
 
-/** The dead letters of a channel that are meant: with a `text` or an `id`, or all; and of these, `only` some. */
-const deadLetters = ({ topic, held_in, text, id }, { only } = {}) => ({ topic, channel: held_in, contains: text, id, only })
-const onlySome = ({ id }) => !id && ((form) => field(form, 'only', 'Only if', { placeholder: 'json:/country = ch' }))
+/** The dead letters of a channel that are meant: those with these `ids`, those that meet the condition `only`, or all. */
+const deadLetters = ({ topic, held_in, ids, only }) => ({ topic, channel: held_in, ids, only })
+const onlySome = ({ ids, only }) => !ids && ((form) => field(form, 'only', 'Only if', { value: only, placeholder: 'json:/country = ch' }))
+
+/** What becomes of dead letters that were moved to another queue. */
+const sentBack = ({ shared_with: others }) => `published again where they failed${others.length > 0 ? `, so these get them too: ${others.join(', ')}` : ''}`
 
 export const redriving = (tools, chosen) => {
-  const { topic, channel, text, id, error } = chosen
-  const values = (form) => ({ into: channel, rate: '50', ...form })
+  const { topic, channel, ids, error } = chosen
+  const isMoved = chosen.held_in === channel
+  const values = (form) => ({ into: channel, rate: '50', only: chosen.only, ...form })
   return picking(
     {
       ...tools,
       title: `Redrive dead letters of ${channel}`,
       verb: 'give',
       wanted: (form) => {
-        const { into, rate } = values(form)
-        return { ...deadLetters(chosen, form), channel: into, out_of: deadLetters(chosen).channel, create: true, rate }
+        const { into, rate, only } = values(form)
+        return { ...deadLetters(chosen), only, channel: into, out_of: deadLetters(chosen).channel, create: true, rate }
       },
-      tells: (number) =>
-        `${counted(number, 'dead letter')} will be delivered by this channel alone, as if for the first time. Those that fail again come back here.`,
+      tells: (number, report) =>
+        `${counted(number, 'dead letter')} will be ${isMoved ? sentBack(report) : 'delivered by this channel alone, as if for the first time'}. Those that fail again come back here.`,
       told: (number) => `${counted(number, 'dead letter')} will be delivered again.`,
       command: (form) => {
-        const { into, rate } = values(form)
-        const more = { contains: text, only: form.only, id: !error && id, error, rate: rate && `${rate}/s`, into: into !== channel && into }
+        const { into, rate, only } = values(form)
+        const more = { only, id: !error && ids?.join(','), error, rate: rate && `${rate}/s`, into: into !== channel && into }
         return `bruit dead redrive ${topic}/${channel}${flags(more)}`
       },
       doing: 'Redrive',
     },
     onlySome(chosen),
     rate('50'),
-    (form) => field(form, 'into', 'To the channel', { value: channel, required: true }),
+    (form) => !isMoved && field(form, 'into', 'To the channel', { value: channel, required: true }),
   )
 }
 
@@ -208,10 +250,10 @@ export const purging = (tools, chosen) =>
     ...tools,
     title: `Purge dead letters of ${chosen.channel}?`,
     verb: 'finish',
-    typed: chosen.id && !chosen.error ? null : chosen.channel,
+    typed: chosen.ids && !chosen.error ? null : chosen.channel,
     wanted: () => deadLetters(chosen),
     tells: (number) => `${counted(number, 'dead letter')} will be dropped on all nodes. This cannot be undone.`,
     told: (number) => `${counted(number, 'dead letter')} dropped.`,
-    command: `bruit dead purge ${chosen.topic}/${chosen.channel}${flags({ contains: chosen.text, id: chosen.id })}`,
+    command: (chosen.ids ? inParts(chosen.ids) : [null]).map((id) => `bruit dead purge ${chosen.topic}/${chosen.channel}${flags({ only: chosen.only, id })}`),
     doing: 'Purge',
   })

@@ -90,50 +90,61 @@ const dump = (binary) =>
 /** Most fields of a message that are compared, and least share of messages that have something in common. */
 const [FIELDS, COMMON] = [100, 0.5]
 
-/** The fields of a message, those of fields too, each as `"name": value` is written, without spaces between. */
+/** A name that can stand in a condition as it is, and the longest value that is offered as one. */
+const [PLAIN_NAME, VALUE_MAX] = [/^[\p{L}\p{N}_.:@$/-]+$/u, 200]
+
+/** The values of a message's fields, those of fields too, by their JSON pointers. As in conditions, `null` is none, and 2 is "2". */
 function fields({ pieces }) {
-  const found = new Set()
-  let name = null
+  const found = new Map()
+  // The name or the index at each level.
+  const path = []
   for (const piece of pieces ?? []) {
     if (found.size >= FIELDS) break
-    if (name && !'{['.includes(piece)) found.add(name + piece)
-    name = isName(piece) ? piece.replace(/\s*:$/, ':') : null
+    if (isName(piece)) path[path.length - 1] = said(piece)
+    else if (step(piece) > 0) path.push(piece === '[' ? 0 : '')
+    else if (step(piece) < 0) path.pop()
+    else if (piece === ',' && typeof path.at(-1) === 'number') path[path.length - 1] += 1
+    else if (piece !== ',' && piece !== 'null' && path.every((name) => PLAIN_NAME.test(name))) {
+      const pointer = path.map((name) => `/${String(name).replaceAll('/', '~1')}`).join('')
+      if (!found.has(pointer)) found.set(pointer, said(piece))
+    }
   }
   return found
 }
 
-function shares(all) {
-  const counts = new Map()
-  for (const fields of all) for (const field of fields) counts.set(field, (counts.get(field) ?? 0) + 1)
-  return (field) => (counts.get(field) ?? 0) / Math.max(1, all.length)
+/** Even in quotes, conditions are cut at `&&`, and a `*` is refused. */
+const isOffered = (value) => value.length <= VALUE_MAX && !/&&|\*/.test(value)
+
+/** The condition that a field has a value. Nodes read escapes only after `where`. */
+function condition(pointer, value) {
+  const written = /^[\w.-]+$/.test(value) ? value : JSON.stringify(value)
+  return `${written.includes('\\') ? 'where ' : ''}json:${pointer} = ${written}`
 }
 
-/** How a field stands in a body, so that a search finds it there: a number with what ends it, or 5 would be found in 55. */
-function written(name, value, body) {
-  for (const colon of [':', ': ']) {
-    const text = name + colon + value
-    const at = body.indexOf(text)
-    if (at >= 0) return value.startsWith('"') ? text : body.slice(at, at + text.length + 1)
+/** The messages that have each value, by the condition that selects them. */
+function byValue(messages) {
+  const groups = new Map()
+  for (const message of messages) {
+    for (const [pointer, value] of fields(message)) {
+      if (!isOffered(value)) continue
+      const only = condition(pointer, value)
+      if (!groups.has(only)) groups.set(only, { name: pointer.slice(1).replaceAll('/', '.').replaceAll('~1', '/'), value, only, messages: [] })
+      groups.get(only).messages.push(message)
+    }
   }
-  return null
+  return groups
 }
 
 /**
- * The field values that most of `messages` share and `others` do not, up to three: `{ name, value, text, count }`, where `text`
- * finds them in a body.
+ * The field values that most of `messages` share and `others` do not, up to three: `{ name, value, only, messages }`, where `only`
+ * is the condition by which nodes select them.
  */
 export function common(messages, others) {
-  const all = messages.map(fields)
-  const [here, there] = [shares(all), shares(others.map(fields))]
-  return [...new Set(all.flatMap((fields) => [...fields]))]
-    .map((field) => ({ field, more: here(field) - there(field) }))
-    .filter(({ field, more }) => here(field) >= COMMON && more >= COMMON / 2)
-    .toSorted((one, other) => other.more - one.more)
+  const there = byValue(others)
+  const share = (group, all) => (group?.messages.length ?? 0) / Math.max(1, all.length)
+  const more = (group) => share(group, messages) - share(there.get(group.only), others)
+  return [...byValue(messages).values()]
+    .filter((group) => share(group, messages) >= COMMON && more(group) >= COMMON / 2)
+    .toSorted((one, other) => more(other) - more(one))
     .slice(0, 3)
-    .flatMap(({ field }) => {
-      const bare = /^"(?:[^"\\]|\\.)*"/.exec(field)[0]
-      const value = field.slice(bare.length + 1)
-      const text = written(bare, value, messages[all.findIndex((fields) => fields.has(field))].text)
-      return text ? [{ name: said(bare), value: said(value), text, count: messages.filter((one) => one.text.includes(text)).length }] : []
-    })
 }

@@ -5,7 +5,7 @@ import { count, countSum, counted, dated, rateSum, span, trend } from '../format
 import { promoting, replaying, skipping } from '../history.js'
 import { aside, query } from '../live.js'
 import { brief, read } from '../messages.js'
-import { badge, button, choice, crumbs, drops, figures, findings, heading, isDelayQueue, isForWorkers, lettersIn, link, listing, may, panel, ranges, waitReason, wallButton, wire } from '../parts.js'
+import { badge, button, choice, crumbs, drops, figures, findings, heading, isForWorkers, link, listing, may, panel, ranges, waitReason, wallButton, wire } from '../parts.js'
 import { holding } from './policies.js'
 import { BROADCASTS, absent, topic as topicScreen } from './topic.js'
 
@@ -25,6 +25,7 @@ export const channel = {
     const [connected, workers] = [false, true].map((isWorker) => channel.clients.filter((client) => Boolean(client.via && client.via !== 'AMQP') === isWorker))
     const ready = connected.reduce((sum, client) => sum + client.ready, 0)
     const direct = connected.filter((client) => workers.length === 0 || !isForWorkers(client))
+    const letters = (dead?.dead_letters ?? 0) + (channel.gets_letters ? (channel.dead_letters ?? 0) : 0)
     const found = data.findings.filter(({ at }) => at[2] === name || at[2] === BROADCASTS)
     return [
       crumbs(['topics'], ['topics', topicName]),
@@ -34,13 +35,13 @@ export const channel = {
         waitReason(channel),
         ...drops(channel),
         channel.is_beyond_sorting && badge('warn', 'Too scattered to sort'),
-        lettersIn(dead) > 0 && link(['letters', topicName, name], badge('warn', `${count(lettersIn(dead))} dead`)),
+        letters > 0 && link(['letters', topicName, name], badge('warn', `${count(letters)} dead`)),
         ranges(state, set),
         wallButton([topicName, name]),
         button('Replay…', () => set({ dialog: replaying(tools, topicName, name) }), may(data)),
         channel.depth > 0 && button('Skip…', () => set({ dialog: skipping(tools, topicName, name) }), may(data)),
         channel.deferred > 0 && button('Promote…', () => set({ dialog: promoting(tools, topicName, name) }), may(data)),
-        ruling(data, tools, { paused: channel.paused, waiting: unfinished, all: unfinished }, topicName, name),
+        ruling(data, tools, { paused: channel.paused, isEmpty: unfinished === 0, heldIn: dead?.channel }, topicName, name),
       ),
       findings(found),
       stall(channel),
@@ -56,7 +57,7 @@ export const channel = {
         { name: 'In flight', value: countSum(data, channel.in_flight), note: `of ${count(ready)} asked for` },
         { name: 'Deferred', value: countSum(data, channel.deferred), note: 'until they are due' },
         { name: 'Requeued', value: countSum(data, channel.requeue_count), note: `${countSum(data, channel.timeout_count)} timed out` },
-        { name: 'Died', value: rateSum(data, channel.died_per_s), note: `${countSum(data, lettersIn(dead))} dead letters`, alarm: channel.died_per_s > 0 && !isDelayQueue(channel) && 'bad' },
+        { name: 'Died', value: rateSum(data, channel.died_per_s), note: `${countSum(data, letters)} dead letters`, alarm: channel.died_per_s > 0 && !channel.only_delays && 'bad' },
       ]),
       h(
         'div.columns',
@@ -65,7 +66,7 @@ export const channel = {
       ),
       channel.failures.length + channel.deaths.length > 0 && charted({ Retried: retried(channel), Died: channel.deaths }, data, state, set, 112),
       channel.requeue_count > 0 && unfinished > 0 && latestErrors(topicName, name, set),
-      (direct.length > 0 || workers.length === 0) && consumers(direct, data, isDelayQueue(channel)),
+      (direct.length > 0 || workers.length === 0) && consumers(direct, data, channel.only_delays),
       workers.length > 0 && workerList(workers, data),
       messages(topicName, name, state, set),
       holding(data, set, tools, topicName, name, channel.clients.some((client) => client.fails)),

@@ -75,15 +75,17 @@ function chosen({ topic, channel, held_in, count: number }, data, state, set, to
   const errors = aside(`../messages/errors?${query({ topic, channel: held_in })}`, set).said?.groups ?? []
   const failed = errors.find((one) => one.error === state.error)
   const ids = new Set(failed?.ids)
-  const alike = failed ? null : shared.find((one) => one.text === state.shared)
-  const rows = messages.filter((one) => (failed ? ids.has(one.id) : !alike || one.text.includes(alike.text)))
+  const alike = failed ? null : shared.find((one) => one.only === state.shared)
+  const rows = failed ? messages.filter((one) => ids.has(one.id)) : (alike?.messages ?? messages)
   const open = rows.find((one) => one.id === state.chosen) ?? rows[0]
-  const which = { topic, channel, held_in, text: alike?.text, id: failed?.ids.slice(0, COMPARED).join(','), error: failed?.error }
+  const which = { topic, channel, held_in, only: alike?.only, ids: failed?.ids, error: failed?.error }
+  // Only the dialogs have the nodes look into all.
+  const among = (one) => `${count(one.messages.length)}${messages.length < number ? ` of the oldest ${count(messages.length)}` : ''}`
   const away = said?.missing.map(({ host }) => host).join(', ')
   return [
     panel(
       {
-        title: failed ? `${count(failed.messages)} with this error` : alike ? `${count(alike.count)} with ${alike.name} ${alike.value}` : counted(number, 'message'),
+        title: failed ? `${count(failed.messages)} with this error` : alike ? `${among(alike)} with ${alike.name} ${alike.value}` : counted(number, 'message'),
         tools: [
           button('Purge…', () => set({ dialog: purging(tools, which) }), { ...may(data), class: 'plain' }),
           button('Redrive…', () => set({ dialog: redriving(tools, which) }), { ...may(data), class: 'main' }),
@@ -97,14 +99,13 @@ function chosen({ topic, channel, held_in, count: number }, data, state, set, to
             h('li', button([h('b', count(one.messages)), h('code', one.error)], () => set({ error: one === failed ? null : one.error }), { 'aria-pressed': String(one === failed) })),
           ),
           errors.length > ERRORS && h('li.soft', `and ${count(errors.length - ERRORS)} other errors`),
-          failed?.messages > COMPARED && h('li.soft', `The buttons take ${count(COMPARED)} of them at a time.`),
         ),
       messages.length > 1 && shared.length > 0 &&
         h(
           'p.common',
           'In common: ',
           shared.map((one) =>
-            button([h('code', h('i', one.name), ` ${one.value}`), ` in ${count(one.count)}`], () => set({ error: null, shared: one === alike ? null : one.text }), {
+            button([h('code', h('i', one.name), ` ${one.value}`), ` in ${among(one)}`], () => set({ error: null, shared: one === alike ? null : one.only }), {
               'aria-pressed': String(one === alike),
             }),
           ),
@@ -128,7 +129,7 @@ function chosen({ topic, channel, held_in, count: number }, data, state, set, to
 }
 
 const deadLetter = (one, { topic, channel, held_in }, data, set, tools) => {
-  const which = { topic, channel, held_in, id: one.id }
+  const which = { topic, channel, held_in, ids: [one.id] }
   return panel(
     {
       title: 'Message',

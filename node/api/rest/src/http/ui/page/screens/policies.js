@@ -1,7 +1,7 @@
 import { confirm, field, quoted } from '../confirm.js'
 import { h } from '../dom.js'
 import { bytes, count, counted } from '../format.js'
-import { aside, labelOf, post, query } from '../live.js'
+import { aside, askPatiently, labelOf, post, query } from '../live.js'
 import { badge, button, facts, finder, heading, link, listing, may, mayAdminister, panel } from '../parts.js'
 import { routing } from './routes.js'
 
@@ -29,6 +29,7 @@ export const policies = {
         title: topic && `For ${state.find}`,
         note: topic && 'the most specific pattern decides',
         label: 'Policies',
+        class: 'policies',
         id: (row) => `${row.pattern} ${row.key}`,
         rows: said?.policies.filter(({ key }) => !key.startsWith('route:')) ?? [],
         empty: refused ? refused.message : topic ? `No policy speaks of ${state.find}.` : said ? 'No policy is set. Every queue is as NSQ has it.' : '',
@@ -147,10 +148,9 @@ const setting = (tools, { who }, keys, row) => {
     {
       ...tools,
       title: 'Set a policy',
-      method: 'GET',
       counts: (form) => {
         const { pattern, key, value } = values(form)
-        return pattern && value && `../policies/losses?${query({ pattern, key, value })}`
+        return pattern && value ? askPatiently(`../policies/losses?${query({ pattern, key, value })}`) : null
       },
       says: (form, report) => ['It applies on all nodes, also on those that are away, when they are back.', report && costs(report, values(form).key)],
       command: (form) => {
@@ -181,8 +181,7 @@ const unsetting = (tools, { who }, { pattern, key, value }) =>
   confirm({
     ...tools,
     title: `Unset ${key} for ${pattern}?`,
-    method: 'GET',
-    counts: () => `../policies/losses?${query({ pattern, key })}`,
+    counts: () => askPatiently(`../policies/losses?${query({ pattern, key })}`),
     says: (_, report) => [`It is ${value} now. The next pattern that fits decides instead, or none.`, report && costs(report, key)],
     command: `bruit policy unset ${quoted(pattern)} ${key}`,
     doing: 'Unset policy',
