@@ -148,7 +148,7 @@ fn a_session_that_was_ended_stays_so_at_all_nodes() {
     assert_eq!(ask(&first, "POST", "/ui/logout", &missed).status, 200);
     first.crash();
     assert_eq!([&ended, &missed, &kept].map(|cookie| status(&first, cookie)), [401, 401, 200]);
-    second.start_again();
+    second.start_again_with(format!("--join={}", first.gossip_address()));
     wait::until("the node that was away knows", || status(&second, &missed) == 401);
     assert_eq!(status(&second, &kept), 200);
 }

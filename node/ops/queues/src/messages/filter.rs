@@ -43,6 +43,15 @@ impl Filter {
         }
     }
 
+    /// What to write instead of a text that looks like conditions, and is malformed or probably matches nothing.
+    pub(super) fn hint(text: &str) -> Option<String> {
+        let text = text.trim();
+        if text.is_empty() || !Conditions::are_meant(text) {
+            return None;
+        }
+        Conditions::typed(text).map_or_else(Some, |conditions| conditions.hint())
+    }
+
     pub(super) const fn conditions(&self) -> Option<&Conditions> {
         match self {
             Self::All => None,

@@ -19,7 +19,10 @@ use bruit_fetch::escaped;
 use bruit_gossip::NodeId;
 use bruit_parts::NodeParts;
 use bruit_policy::is_source;
-use bruit_wire::{TopicName, auth::Grant};
+use bruit_wire::{
+    TopicName,
+    auth::{Grant, Scope},
+};
 use serde::{Deserialize, Serialize};
 
 use self::search::Position;
@@ -195,9 +198,13 @@ async fn topics_of(
         // It may be so new that this node has not heard of it.
         false => check(pattern).map(|()| vec![name]).map_err(MessagesError::Forbidden)?,
     };
-    topics.retain(|topic| is_source(pattern, topic.as_str()) && check(topic.as_str()).is_ok());
+    topics.retain(|topic| is_source(pattern, topic.as_str()));
+    // Only a token that may list all topics learns that there are some which it may not read.
+    let lists_all = grant.is_some_and(|grant| grant.may(Scope::Read));
+    let refusal = topics.first().filter(|_| lists_all).and_then(|topic| check(topic.as_str()).err());
+    topics.retain(|topic| check(topic.as_str()).is_ok());
     if topics.is_empty() {
-        return Err(Error::NoTopic.into());
+        return Err(refusal.map_or_else(|| Error::NoTopic.into(), MessagesError::Forbidden));
     }
 
     let (first, last) = (cursor.topics.0.as_str(), cursor.topics.1.as_str());

@@ -46,6 +46,9 @@ pub struct Page {
     /// The filter, if it was read as conditions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only: Option<String>,
+    /// What to write if it was meant otherwise than it is read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
 }
 
 /// The next sequence number on each node. Opaque to clients.
@@ -151,7 +154,14 @@ impl Queues {
             let surplus = messages.drain(..messages.len().saturating_sub(tail.limit())).len();
             skipped += if tail.after.is_some() { surplus as u64 } else { 0 };
         }
-        Ok(Page { messages, after: cursor.to_text(), skipped, missing, only })
+        Ok(Page {
+            messages,
+            after: cursor.to_text(),
+            skipped,
+            missing,
+            only,
+            hint: Filter::hint(&tail.filter),
+        })
     }
 }
 

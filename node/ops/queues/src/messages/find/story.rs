@@ -55,7 +55,11 @@ pub struct ChannelStory {
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum State {
     /// Its topic is paused, and has not passed it on.
-    Unreached,
+    Unreached {
+        /// If it is scheduled.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        due_ms: Option<u64>,
+    },
     Waiting {
         /// Older messages that wait at the same node.
         behind: u64,
@@ -144,11 +148,14 @@ pub(super) fn with_channels(
     channels.sort_by_key(|(source, _)| source.is_some());
     for (source, channel) in channels {
         let name = channel.name().as_str();
-        for ((stay, (.., unwanted)), states) in
+        for ((stay, (sequence, _, unwanted)), states) in
             channel.stays(&sequences).into_iter().zip(&matches).zip(&mut states)
         {
             let Some(source) = source else {
-                states.insert(name.to_owned(), state_of(node, stay, unwanted.contains(name)));
+                states.insert(
+                    name.to_owned(),
+                    state_of(node, (topic, *sequence), stay, unwanted.contains(name)),
+                );
                 continue;
             };
             if !matches!(stay.place, Place::Done) {
@@ -174,7 +181,12 @@ pub(super) fn with_channels(
     stories.collect()
 }
 
-fn state_of(node: &NodeParts, Stay { place, attempts, .. }: Stay, is_unwanted: bool) -> State {
+fn state_of(
+    node: &NodeParts,
+    (topic, sequence): (&Topic, u64),
+    Stay { place, attempts, .. }: Stay,
+    is_unwanted: bool,
+) -> State {
     match place {
         // A channel looks at a message only when it is next in line, but will not deliver it then.
         Place::Unreached | Place::Waiting { .. } | Place::Deferred { .. } | Place::Done
@@ -182,7 +194,10 @@ fn state_of(node: &NodeParts, Stay { place, attempts, .. }: Stay, is_unwanted: b
         {
             State::Filtered
         }
-        Place::Unreached => State::Unreached,
+        Place::Unreached => {
+            let delay = topic.messages().delay_left(sequence);
+            State::Unreached { due_ms: (delay > 0).then(|| node.broker.clock().wall().saturating_add(delay)) }
+        }
         Place::Waiting { behind } => State::Waiting { behind, attempts },
         Place::Deferred { due_ms } if attempts == 0 => State::Scheduled { due_ms },
         Place::Deferred { due_ms } => State::Retrying { due_ms, attempts },

@@ -17,6 +17,11 @@ export const clients = {
       .map(([id, all]) => ({ id, all, in_flight: sum(all, (one) => one.in_flight), finished: sum(all, (one) => one.finished_per_s), published: sum(all, (one) => one.published) }))
       .toSorted((one, other) => (one.id < other.id ? -1 : 1))
     const open = rows.find((row) => row.id === state.group) ?? rows[0]
+    const show = ({ id }) => {
+      set({ group: id })
+      // Below a long list, nobody would see that anything has happened. This comes after the drawing.
+      requestAnimationFrame(() => document.querySelector('.connections')?.scrollIntoView({ block: 'nearest' }))
+    }
     return [
       heading('Clients'),
       findings(data.findings.filter(({ at }) => at[0] === 'clients' && at[1] === chosen)),
@@ -24,6 +29,7 @@ export const clients = {
       !data.who.team && unauthorized(aside('../mesh/unauthorized', set).said),
       listing({
         label: 'Clients by host',
+        class: 'by-host',
         id: (row) => row.id,
         rows,
         empty: 'No client is connected.',
@@ -32,7 +38,7 @@ export const clients = {
           {
             name: 'Host',
             cell: (row) => [
-              button(row.all[0].host || row.all[0].address, () => set({ group: row.id }), { class: 'row', 'aria-pressed': String(row === open) }),
+              button(row.all[0].host || row.all[0].address, () => show(row), { class: 'row', 'aria-pressed': String(row === open) }),
               row.all.some((one) => one.fails) && badge('warn', 'Fails'),
             ],
           },
@@ -106,6 +112,7 @@ function unauthorized(said) {
 const connections = (all, data, set, tools) =>
   listing({
     title: 'Connections',
+    class: 'connections',
     note: `of ${all[0].host}`,
     id: (row) => [row.at, row.via, row.address, row.id, row.agent, row.tls, row.topic, row.channel].join(' '),
     rows: all,

@@ -1,6 +1,6 @@
 // One box for "where is this message?". The search is part of the address, so it can be passed on as a link.
 
-import { quoted } from '../confirm.js'
+import { aimed, quoted } from '../confirm.js'
 import { h } from '../dom.js'
 import { count, counted, dated } from '../format.js'
 import { cancelling } from '../history.js'
@@ -30,7 +30,7 @@ async function begin(pattern, sought, set) {
       set({})
     }
   } catch (error) {
-    mine.refused = error.message
+    mine.refused = error.status === 404 && pattern.includes('*') ? `No topic that you may read matches “${pattern}”.` : error.message
   }
   mine.isRunning = false
   set({})
@@ -47,7 +47,7 @@ export const find = {
     return [
       heading('Find messages'),
       panel({}, searchForm(pattern, sought, again.refresh)),
-      sought && [reach(current), current.hint && !current.messages.length && h('p.note', `Hint: ${current.hint}.`), current.messages.map((one) => story(one, data, again))],
+      sought && [reach(current, tools.at), current.hint && !current.messages.length && h('p.note', `Hint: ${current.hint}.`), current.messages.map((one) => story(one, data, again))],
     ].flat(2).filter(Boolean)
   },
 }
@@ -77,7 +77,7 @@ let typed = {}
 const draft = (pattern, sought) => (typed.key === `${pattern} ${sought}` ? typed : {})
 
 /** What was searched, and what could not be. */
-function reach({ pattern, sought, messages, searched, isRunning, more, oldest, gone, missing, refused }) {
+function reach({ pattern, sought, messages, searched, isRunning, more, oldest, gone, missing, refused }, at) {
   const looked = `${counted(searched, 'message')} searched${oldest == null ? '' : `; the oldest that is stored is from ${dated(oldest)}`}.`
   const outcome = more ? `More than these ${messages.length} match: narrow the search.` : `${count(messages.length)} found, ${looked}`
   return panel(
@@ -87,7 +87,7 @@ function reach({ pattern, sought, messages, searched, isRunning, more, oldest, g
       : h('p', { role: 'status' }, isRunning ? `Searching… ${count(messages.length)} found in ${counted(searched, 'message')} so far.` : outcome),
     [...new Map(missing.map((one) => [one.node, one])).values()].map(({ host, why }) => h('p.warn.answer', `What ${host} has may be missing: ${why}.`)),
     !more && Object.entries(gone).slice(0, 5).map(([topic, { before_ms, why }]) => h('p.soft', `${topic} may lack messages from before ${dated(before_ms)}: ${why}.`)),
-    h('code', `bruit find ${quoted(pattern)} ${quoted(sought)}`),
+    h('code', aimed(`bruit find ${quoted(pattern)} ${quoted(sought)}`, at)),
   )
 }
 
@@ -135,20 +135,20 @@ const states = {
   'in-flight': ['in', 'In flight'],
   dead: ['bad', 'Dead'],
   filtered: ['', 'Not wanted'],
-  finished: ['out', 'Finished'],
+  finished: ['', 'Done'],
 }
 
 function known({ state, behind, attempts, due_ms, since_ms, client, died, died_ms, error }) {
   const since = (ms) => (ms == null ? '' : ` since ${dated(ms)}`)
   const after = attempts > 0 ? `, after ${counted(attempts, 'attempt')}` : ''
   return {
-    unreached: () => 'The topic is paused',
+    unreached: () => (due_ms ? `Scheduled for ${dated(due_ms)}, but the topic is paused. Resume it to have this delivered, or to cancel it` : 'The topic is paused. Resume it to have this delivered'),
     waiting: () => `${behind > 0 ? `Behind ${count(behind)}` : 'The oldest'} at its node${after}`,
     scheduled: () => `For ${dated(due_ms)}`,
     retrying: () => `At ${dated(due_ms)}${after}`,
     'in-flight': () => `At ${client ?? 'an unknown worker'}${since(since_ms)}, attempt ${attempts}`,
     dead: () => [`Dead${since(died_ms)}: `, error ? h('code', error.split('\n')[0]) : died === 'requeued' ? 'it failed; its error is not recorded, out of reach, or not open to your token' : (died ?? 'the cause is not known')],
     filtered: () => 'The policy “only” leaves it out',
-    finished: () => 'Or dropped: when and by whom is not recorded',
+    finished: () => 'Finished, cancelled or dropped: which, when and by whom is not recorded',
   }[state]?.()
 }

@@ -17,6 +17,7 @@ export function routing(data, set, tools, topic, isOptional) {
   const named = (name) => (isTopic(name) ? topicLink(name) : h('b', labelOf(name)))
   return listing({
     title: 'Routes',
+    class: 'policies',
     note: 'copy what is published to other topics',
     tools: [button('Add route…', () => set({ dialog: adding(tools, data, topic) }), may(data))],
     id: (row) => `${flags(row)} ${row.key}`,
