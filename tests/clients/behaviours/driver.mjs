@@ -27,12 +27,16 @@ let worker
 
 const say = (event) => console.log(JSON.stringify(event))
 
+function described(message) {
+  const { id, headers, attempts, timestamp } = message
+  return { id, body: message.text(), headers, attempts, timestamp_ms: timestamp.getTime() }
+}
+
 function hold(message) {
   return new Promise((resolve, reject) => {
     const job = jobs.push({ resolve, reject })
-    const { id, headers, attempts, timestamp } = message
     message.signal.addEventListener('abort', () => say({ event: 'lost', job }))
-    say({ event: 'job', job, id, body: message.text(), headers, attempts, timestamp_ms: timestamp.getTime() })
+    say({ event: 'job', job, ...described(message) })
   })
 }
 
@@ -62,6 +66,11 @@ const commands = {
     const { resolve, reject } = jobs[job - 1]
     if (how === 'ack') resolve()
     else reject(FAILURES[how](details))
+  },
+  async read({ topic, start, follow, batch_size }) {
+    for await (const batch of client.read(topic, start, { follow, batchSize: batch_size })) {
+      say({ event: 'batch', ...batch, messages: batch.messages.map(described) })
+    }
   },
   stop: () => worker.stop(),
 }

@@ -28,6 +28,11 @@ def say(**fields: object) -> None:
         print(json.dumps(fields), flush=True)
 
 
+def described(message: bruit.Message) -> dict[str, object]:
+    return {"id": message.id, "body": message.text(), "headers": message.headers, "attempts": message.attempts,
+            "timestamp_ms": int(message.timestamp.timestamp() * 1000)}
+
+
 class Driver:
     def __init__(self) -> None:
         self.numbers = itertools.count(1)
@@ -85,8 +90,7 @@ class Driver:
 
         job = next(self.numbers)
         self.jobs[job] = Future()
-        say(event="job", job=job, id=message.id, body=message.text(), headers=message.headers, attempts=message.attempts,
-            timestamp_ms=int(message.timestamp.timestamp() * 1000))
+        say(event="job", job=job, **described(message))
         threading.Thread(target=watch, daemon=True).start()
         return self.jobs[job]
 
@@ -101,6 +105,21 @@ class Driver:
             self.jobs[job].set_exception(error)
         else:
             self.jobs[job].set_exception(bruit.Reject(text) if how == "reject" else RuntimeError(text))
+
+    def read(self, topic: str, start: str, follow: bool, batch_size: int) -> object:
+        def tell(batch: bruit.Batch) -> None:
+            say(event="batch", messages=[described(it) for it in batch.messages], position=batch.position,
+                missing=batch.missing, gone=batch.gone)
+
+        async def read_async(client: bruit.AsyncClient) -> None:
+            async for batch in client.read(topic, start, follow=follow, batch_size=batch_size):
+                tell(batch)
+
+        if isinstance(self.client, bruit.AsyncClient):
+            return read_async(self.client)
+        for batch in self.client.read(topic, start, follow=follow, batch_size=batch_size):
+            tell(batch)
+        return None
 
     def stop(self) -> object:
         return (self.running.__exit__ if IS_SYNC else self.running.__aexit__)()

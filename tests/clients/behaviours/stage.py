@@ -41,6 +41,7 @@ class Driver:
         self.jobs: list[Event] = []
         self.lost: set[int] = set()
         self.resets = 0
+        self.batches: list[Event] = []
         self.finished: set[int] = set()
         threading.Thread(target=self.listen, daemon=True).start()
 
@@ -53,6 +54,8 @@ class Driver:
                 self.jobs.append(event)
             elif event["event"] == "reset":
                 self.resets += 1
+            elif event["event"] == "batch":
+                self.batches.append(event)
             else:
                 self.lost.add(event["job"])
 

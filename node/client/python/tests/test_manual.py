@@ -2,12 +2,14 @@
 
 import re
 import signal
+import sqlite3
 import sys
+from contextlib import closing, suppress
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
-from conftest import TIMEOUT, Programs, received
+from conftest import TIMEOUT, Programs, received, until
 
 from bruit.testing import Node
 
@@ -21,7 +23,7 @@ def examples(page: str) -> list[str]:
 @pytest.fixture(autouse=True)
 def files(tmp_path: Path) -> None:
     named = {code.split()[1]: code for code in examples("python.md")}
-    tested = ["billing.py", "test_billing.py", "shop.py", "jobs.py", "web.py"]
+    tested = ["billing.py", "test_billing.py", "shop.py", "jobs.py", "ledger.py", "web.py"]
     assert list(named) == tested, "each example needs a test here"
     for name, code in named.items():
         (tmp_path / name).write_text(code)
@@ -44,6 +46,23 @@ def test_two_workers_share_a_process(bruit_node: Node, programs: Programs) -> No
     programs.start(sys.executable, "jobs.py")
     for text in ("orders/labels: working at", "shipping order-17", "labelling order-17"):
         programs.wait_for(text)
+
+
+def test_the_ledger_goes_on_where_it_was_killed(bruit_node: Node, programs: Programs, tmp_path: Path) -> None:
+    def total() -> object:
+        with closing(sqlite3.connect(tmp_path / "ledger.db")) as db, suppress(sqlite3.OperationalError):
+            return db.execute("SELECT total FROM ledger").fetchone()[0]
+        return None
+
+    def add(amount: int, expected: int) -> None:
+        bruit_node.client.publish("payments", {"amount": amount})
+        ledger = programs.start(sys.executable, "ledger.py")
+        until(lambda: total() == expected)
+        ledger.kill()
+        ledger.wait()
+
+    add(40, expected=40)
+    add(2, expected=42)
 
 
 def test_a_worker_runs_inside_fastapi(bruit_node: Node, programs: Programs, unused_address: str) -> None:

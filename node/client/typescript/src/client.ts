@@ -2,13 +2,14 @@ import { type ClientOptions, Connection } from './connection.js'
 import { InvalidRequestError } from './errors.js'
 import { type BatchOptions, outgoing, type PublishOptions } from './outgoing.js'
 import { type ChannelPolicies, type Declared, parseName, policyParameters, reported, type TopicPolicies } from './queue.js'
+import { type Batch, Reader, type ReadOptions } from './reading.js'
 import { tracePublish } from './tracing.js'
 
 type Published = { id?: string }
 
 const TRACE_HEADERS = ['traceparent', 'tracestate', 'baggage']
 
-/** Publishes messages and declares queues. It connects when it is first used. The clients of a process share their connections. */
+/** Publishes, declares and reads. It connects when it is first used. The clients of a process share their connections. */
 export class Client {
   readonly #options: ClientOptions
   #connection: Connection
@@ -66,6 +67,16 @@ export class Client {
   /** Creates `TOPIC` or `TOPIC/CHANNEL` with default policies, which an operator's override. Needs the permission `manage`. */
   async declare(name: string, policies: ChannelPolicies | TopicPolicies = {}): Promise<Declared> {
     return reported(name, await this.connection.call('/declare', { ...policyParameters(policies), ...parseName(name) }))
+  }
+
+  /**
+   * Iterates over a topic's messages, in batches that each have the position behind them. Check each batch's `gone` for a gap.
+   * The iteration ends once all is read, or throws an `UnavailableError` if a node's messages are out of reach.
+   *
+   * @param start `'first'`, a time such as `'-1h'` or a `Date`, or the position of an earlier batch.
+   */
+  read<T = unknown>(topic: string, start: string | Date, options: ReadOptions = {}): AsyncGenerator<Batch<T>, void> {
+    return new Reader(this.connection, topic, start, options).batches<T>()
   }
 }
 

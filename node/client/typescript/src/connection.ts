@@ -43,6 +43,8 @@ interface CallOptions extends Partial<Pick<Request, 'method' | 'headers' | 'body
   timeout?: number
   /** How long one node may take. */
   nodeTimeout?: number
+  /** How long the node is asked to hold its response back. It is added to both timeouts. */
+  wait?: number
   /** Whether the first failure is final. The next call still goes to the next node. */
   once?: boolean
 }
@@ -75,9 +77,9 @@ export class Connection {
   }
 
   async call<T>(endpoint: string, query: Query, options: CallOptions = {}): Promise<T> {
-    const { method = 'POST', headers = {}, body, signal, timeout = this.timeout, nodeTimeout = timeout * NODE_SHARE } = options
+    const { method = 'POST', headers = {}, body, signal, wait = 0, timeout = this.timeout, nodeTimeout = timeout * NODE_SHARE } = options
     const path = `${endpoint}?${encode(query)}`
-    const deadline = performance.now() + timeout
+    const deadline = performance.now() + wait + timeout
     const failures = new Map<string, unknown>()
     const traffic = endpoint.startsWith('/publish') ? 'publish' : 'other'
     await this.discovery.beforeCall()
@@ -86,7 +88,7 @@ export class Connection {
       const node = this.nodes.nextAfter(traffic, failures)
       try {
         const overtime = traffic === 'publish' ? () => this.overtime(node, nodeTimeout, deadline) : undefined
-        const response = await this.send(node, { method, path, headers, body, timeout: nodeTimeout, overtime }, deadline)
+        const response = await this.send(node, { method, path, headers, body, timeout: wait + nodeTimeout, overtime }, deadline)
         const result = interpret(node, endpoint, response)
         if (failures.size > 0 && this.nodes.placeOf(node) >= 0) this.nodes.current[traffic] = node
         this.nodes.hasPublished ||= traffic === 'publish'

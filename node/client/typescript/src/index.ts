@@ -13,6 +13,7 @@ export {
 } from './errors.js'
 export { Message } from './message.js'
 export type { BatchOptions, PublishOptions } from './outgoing.js'
-export type { ChannelPolicies, Declared, TopicPolicies } from './queue.js'
+export type { ChannelPolicies, Declared, MissingNode, TopicPolicies } from './queue.js'
+export type { Batch, ReadOptions } from './reading.js'
 export { Retry, type RetryOptions } from './retry.js'
 export { type Around, type Handler, Worker, worker, type WorkerOptions } from './worker.js'

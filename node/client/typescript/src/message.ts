@@ -16,7 +16,7 @@ export class Message<T = unknown> {
   readonly id: string
   /** The publisher's key, or else the id. A retried publish has a new id and the same key, so use this to skip repeats. */
   readonly key: string
-  /** 1 at the first delivery. */
+  /** 1 at the first delivery, and 0 for a reader. */
   readonly attempts: number
   /** When it was published. */
   readonly timestamp: Date

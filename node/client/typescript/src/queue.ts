@@ -37,6 +37,13 @@ export interface TopicPolicies {
   force?: boolean
 }
 
+/** A node that a response leaves out, by its id. */
+export interface MissingNode {
+  node: string
+  host: string
+  why: string
+}
+
 export interface Declared {
   changed: boolean
   /** The policies for which an operator's value applies instead, by the node's names, such as `max-attempts`. */
@@ -48,7 +55,7 @@ export interface Declared {
   /** What was not applied and why, and what has become stricter. */
   warnings?: string[]
   /** The nodes that go by the old defaults until they hear of these. */
-  missing?: { node: string; host: string; why: string }[]
+  missing?: MissingNode[]
 }
 
 /** Logs what a program that ignores the result would miss. */

@@ -12,6 +12,7 @@ const OWN_FIELDS: Record<string, string[]> = {
   '/publish': ['id', 'duplicate', 'routed'],
   '/publish/batch': ['messages'],
   '/pull': ['messages'],
+  '/read': ['position'],
   '/declare': ['changed'],
 }
 const MARKS = ['x-nsq-content-type', 'x-bruit-error']

@@ -3,6 +3,7 @@
 import { execFile } from 'node:child_process'
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
+import { DatabaseSync } from 'node:sqlite'
 import { promisify } from 'node:util'
 
 import { test } from 'bruit/vitest'
@@ -49,6 +50,17 @@ test('two workers run in one process, with a hook and a retry', async ({ bruitNo
   await says(/billing: the worker has started/)
   child.kill()
   expect(await exited).toBe(0)
+})
+
+test('the ledger goes on where it was killed', async ({ bruitNode }) => {
+  using db = new DatabaseSync(`${cwd}/ledger.db`, { timeout: 5000 })
+  for (const [amount, total] of [[40, 40], [2, 42]]) {
+    await bruitNode.client.publish('payments', { amount })
+    const { child, exited } = program(process.execPath, ['ledger.js'], { cwd })
+    await expect.poll(() => db.prepare('SELECT total FROM ledger').get()).toEqual({ total })
+    child.kill('SIGKILL')
+    await exited
+  }
 })
 
 test('a worker runs and stops inside Express, also beside signal-exit', async ({ bruitNode }) => {

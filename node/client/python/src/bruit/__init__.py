@@ -14,11 +14,13 @@ from ._errors import (
 )
 from ._failure import Retry
 from ._message import Message
+from ._reading import Batch
 from ._requests import Outgoing
 from ._worker import Running, Worker, run, worker
 
 __all__ = [
     "AsyncClient",
+    "Batch",
     "BruitError",
     "Client",
     "Declared",

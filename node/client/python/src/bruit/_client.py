@@ -1,10 +1,10 @@
-"""Publishing and declaring, for sync code and for asyncio."""
+"""Publishing, declaring and reading, for sync code and for asyncio."""
 
 from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Mapping, Sequence
 from datetime import datetime
 
 from . import _requests, _tracing
@@ -13,6 +13,7 @@ from ._credentials import File, Tls, Token
 from ._declared import Declared, reported
 from ._errors import InvalidMessageError, InvalidRequestError
 from ._nodes import addresses_in_environment, nodes_at
+from ._reading import BATCH_MAX, Batch, Reader
 from ._requests import Duration, Key, Outgoing, Policy, Request
 from ._transport import Response, Transport
 
@@ -102,6 +103,17 @@ class Client(BaseClient):
         """
         return reported(name, self._call(_requests.declare(name, policies)))
 
+    def read(
+        self, topic: str, start: str | datetime, *, follow: bool = False, batch_size: int = BATCH_MAX
+    ) -> Generator[Batch]:
+        """Iterate over a topic's messages, in batches that each have the position behind them.
+
+        `start` is `"first"`, a time such as `"-1h"` or a `datetime`, or the position of an earlier batch.
+        The iteration ends once all is read, or raises `UnavailableError` if a node's messages are out of reach.
+        With `follow` it waits for new messages, and through outages. Check each batch's `gone` for a gap.
+        """
+        return Reader(self._transport, topic, start, follow, batch_size).batches()
+
     def _call(self, request: Request) -> Response:
         return call(self._transport(), request)
 
@@ -133,6 +145,12 @@ class AsyncClient(BaseClient):
     async def declare(self, name: str, **policies: Policy) -> Declared:
         """See `Client.declare`."""
         return reported(name, await self._call(_requests.declare(name, policies)))
+
+    def read(
+        self, topic: str, start: str | datetime, *, follow: bool = False, batch_size: int = BATCH_MAX
+    ) -> AsyncGenerator[Batch]:
+        """See `Client.read`. Use it with `async for`."""
+        return Reader(self._transport, topic, start, follow, batch_size).batches_async()
 
     async def _call(self, request: Request) -> Response:
         return await call_async(self._transport(), request)

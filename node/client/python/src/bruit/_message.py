@@ -22,7 +22,7 @@ class Message:
     id: str = ""
     headers: dict[str, str] = field(default_factory=dict)
     attempts: int = 1
-    """1 at the first delivery."""
+    """1 at the first delivery, and 0 for a reader."""
     timestamp: datetime = field(default_factory=lambda: datetime.now(timezone.utc))
     """When it was published."""
     error: str | None = None
@@ -50,8 +50,8 @@ class Message:
             raise InvalidMessageError(f"the body is not JSON ({error}): read message.body instead") from None
 
 
-def parse_message(fields: dict[str, Any]) -> Message:
-    """Read a message of `/pull` or `/messages`."""
+def parse_message(fields: dict[str, Any], lost: threading.Event | None = None) -> Message:
+    """Read a message of `/pull`, `/read` or `/messages`."""
     headers = fields.get("headers", {})
     for name, value in fields.get("headers_base64", {}).items():
         headers[name] = b64decode(value).decode(errors="surrogateescape")
@@ -63,4 +63,5 @@ def parse_message(fields: dict[str, Any]) -> Message:
         attempts=fields["attempts"],
         timestamp=datetime.fromtimestamp(fields["timestamp"] / 1e9, timezone.utc),
         error=fields.get("error"),
+        lost=lost or threading.Event(),
     )

@@ -83,6 +83,12 @@ def declare(name: str, policies: Mapping[str, Policy]) -> Request:
     return Request("/declare", query | names(name))
 
 
+def read(topic: str, start: str, count: int, wait: float) -> Request:
+    """`start` is the body, since a position can outgrow the URLs that proxies take."""
+    query = {"topic": topic, "n": str(count), "wait": duration(wait)}
+    return Request("/read", query, start.encode(errors="replace"), wait=wait)
+
+
 def names(name: str) -> dict[str, str]:
     """The parameters for `TOPIC` or `TOPIC/CHANNEL`."""
     topic, slash, channel = name.partition("/")
@@ -105,6 +111,12 @@ def seconds(option: str, time: Duration, least: float = 0) -> float:
 
 def duration(seconds: float) -> str:
     return f"{round(seconds * 1000)}ms"
+
+
+def instant(option: str, time: datetime) -> str:
+    if not isinstance(time, datetime) or time.utcoffset() is None:
+        raise InvalidRequestError(f"{option}={time!r} is ambiguous: pass a datetime with a time zone")
+    return time.isoformat(timespec="milliseconds")
 
 
 def batches(items: Sequence[str]) -> Iterator[Sequence[str]]:
@@ -149,7 +161,5 @@ def _schedule(message: Outgoing) -> dict[str, str]:
     if message.delay is not None:
         schedule["delay"] = duration(seconds("delay", message.delay))
     if message.at is not None:
-        if not isinstance(message.at, datetime) or message.at.utcoffset() is None:
-            raise InvalidRequestError(f"at={message.at!r} is ambiguous: pass a datetime with a time zone")
-        schedule["at"] = message.at.isoformat(timespec="milliseconds")
+        schedule["at"] = instant("at", message.at)
     return schedule

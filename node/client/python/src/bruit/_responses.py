@@ -32,6 +32,7 @@ OWN_FIELDS = {
     "/publish": {"id", "duplicate", "routed"},
     "/publish/batch": {"messages"},
     "/pull": {"messages"},
+    "/read": {"position"},
     "/declare": {"changed"},
 }
 
