@@ -179,11 +179,6 @@ impl<'a> Examiner<'a> {
         }
     }
 
-    /// Note, before the faults begin, that a command is going to check the program's data.
-    pub fn note_check(self) {
-        self.board.ledger.lock().outside.has_check = true;
-    }
-
     /// Note, before the faults begin, that the program is to exit by itself.
     pub fn note_wait(self) {
         self.board.ledger.lock().outside.ends_itself = true;

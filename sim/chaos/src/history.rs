@@ -1,15 +1,20 @@
 //! What has happened to each acknowledged message, for the user's check. Pure.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use serde::Serialize;
 
-use crate::ledger::{Delivered, Ledger, Publish, Setback, Step};
+use crate::{
+    ledger::{Delivered, Ledger, Publish, Setback, Step},
+    report::clock,
+};
 
 /// Most messages of one line that are told of.
 const MESSAGES_MAX: usize = 32;
 /// A stop this soon after an ack explains why work is missing.
 const AFTERMATH_MS: u64 = 1000;
+/// An `OK` is late if it comes this long after the first delivery.
+const LATE_OK_MS: u64 = 200;
 
 /// One entry of a history. Programs read it, so fields may be added but not changed.
 #[derive(Serialize, Default)]
@@ -19,7 +24,7 @@ pub(crate) struct Entry<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     channel: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    id: Option<&'a str>,
+    pub(crate) id: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,8 +79,15 @@ impl<'a> Histories<'a> {
             entries.extend(steps.chain(setbacks).map(|entry| Entry { channel, id, ..entry }));
         }
 
+        let delivered = entries.iter().skip(1).map(|it| it.at_ms).min();
+        if delivered
+            .is_some_and(|at| (publish.sent + LATE_OK_MS..=publish.answered).contains(&(at + LATE_OK_MS)))
+        {
+            entries.push(Entry::new(publish.answered, "ok_late"));
+        }
+
         let last = entries.iter().map(|it| it.at_ms).max().unwrap_or(0);
-        let life = publish.sent..=last + AFTERMATH_MS;
+        let life = delivered.unwrap_or(u64::MAX).min(publish.sent)..=last + AFTERMATH_MS;
         entries.extend(self.stops().filter(|stop| life.contains(&stop.at_ms)));
         entries.sort_by_key(|entry| entry.at_ms);
         entries
@@ -110,5 +122,17 @@ impl<'a> Entry<'a> {
             Setback::Returned { .. } => "returned",
         };
         Self::new(*at, event)
+    }
+}
+
+impl fmt::Display for Entry<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}.{:03}  {}", clock(self.at_ms), self.at_ms % 1000, self.event)?;
+        if let Some((channel, id)) = self.channel.zip(self.id) {
+            write!(out, ": {id} in {channel}")?;
+        } else if let Some(node) = self.node {
+            write!(out, ": {node}")?;
+        }
+        self.attempt.map_or(Ok(()), |attempt| write!(out, ", attempt {attempt}"))
     }
 }

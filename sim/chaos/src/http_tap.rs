@@ -170,6 +170,12 @@ impl HttpTap {
         }
     }
 
+    fn await_ok(&self, topic: &str, publish: &Publish) {
+        for body in publish.bodies.iter().filter(|_| self.is_of_program()) {
+            self.board.ledger.lock().outside.await_ok(self.connection, topic, *body, publish.sent);
+        }
+    }
+
     /// Record the keys under which the user's program publishes.
     fn note_keys(&mut self, topic: &str, entries: &[Entry]) {
         let (plan, now) = (&self.board.plan, self.board.clock());
@@ -206,6 +212,7 @@ impl HttpTap {
             Some(Publish { party: Arc::clone(&self.party), sent, answered: 0, defer, bodies: vec![body] })
         };
         let publishes = Vec::from_iter(entries.iter().filter_map(record));
+        publishes.iter().for_each(|publish| self.await_ok(&topic, publish));
         // A chunked batch looks empty.
         if entries.is_empty() || publishes.len() < entries.len() {
             self.board.ledger.lock().attempts_at(&self.board.plan, &topic).note_uncounted();
@@ -285,8 +292,9 @@ impl HttpTap {
         let now = self.board.clock();
         let mut asked = self.recorder(&mut self.board.ledger.lock(), now).request(call);
         match &mut asked {
-            Some(Asked::Send { topic, .. }) => {
+            Some(Asked::Send { topic, messages }) => {
                 self.note_publish();
+                messages.iter().for_each(|(_, publish)| self.await_ok(topic, publish));
                 self.describe(|client| client.publishes.extend([topic.clone()]));
             }
             Some(Asked::Receive { queue }) => self.consumes(queue),
@@ -372,7 +380,7 @@ impl HttpTap {
                 for leased in Leased::pulled(&json()).unwrap_or_default() {
                     leased.record(&mut ledger, &queue, &self.party, now);
                     if self.is_of_program() {
-                        ledger.outside.note_lease(&queue, &leased.receipt);
+                        ledger.outside.note_lease(&queue, &leased.receipt, now);
                     }
                     ledger.receipts.insert(leased.receipt, leased.id);
                 }

@@ -13,7 +13,8 @@
 //!
 //! A connection's [`passage`] through the fault proxy also notes the [`conduct`] of its consumer, and the [`examiner`] completes
 //! that once the faults are over. What the user's program holds, and which of its acks are lost, is in [`outside`].
-//! A [`trap`] holds it still for a fault, and its check gets the [`history`] of each message.
+//! A [`trap`] holds it still for a fault, and [`timing`] makes things reach it late or together. Its check gets the [`history`]
+//! of each message, and the report has those of the messages that a failed check has [`named`].
 //!
 //! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`], [`binary`] and
 //! [`program`] touch the operating system.
@@ -45,6 +46,7 @@ mod leftovers;
 mod link;
 mod load;
 mod message;
+mod named;
 mod nemesis;
 mod observer;
 mod passage;
@@ -67,7 +69,7 @@ mod viewer;
 
 use bruit_plans::{
     attempts, audit, bit_rate, buffered, conduct, cpu_share, evidence, holding, id, judge, ledger, line,
-    lost_ack, operations, outside, plan, report, story, traffic, trap, uses,
+    lost_ack, operations, outside, plan, report, story, timing, traffic, trap, uses,
 };
 
 pub use self::{

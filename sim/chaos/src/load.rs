@@ -22,11 +22,12 @@ use crate::{
     board::Board,
     fault_proxy::FaultProxy,
     idle::Idling,
+    ledger::fingerprint,
     link::arrival,
     message::{Message, requeue_ms},
     observer::Observer,
     outside::KEY_HEADER,
-    plan::{Consumer, Intensity, KEY_BYTES, Producer, Protocol, TIMEOUT, publish_timeout},
+    plan::{Consumer, KEY_BYTES, Producer, Protocol, TIMEOUT, publish_timeout, topic_of},
     posting::post_all,
     pulling::pull_at,
     refusals::{Attempt, Refusals, Refused},
@@ -50,9 +51,9 @@ const DEFERRED_BATCH_MAX: usize = 1000;
 /// The same over HTTP, where each one waits for the answer to the one before.
 const POSTED_BATCH_MAX: usize = 20;
 
-/// The messages that `jobs` publishes twice in one batch, so that two workers have them at once. They are done before the program
-/// is stopped, where a copy could make up for a lost job.
-const TWINS: [usize; 2] = [1, 2];
+/// How many more messages `jobs` has a producer publish at once, and how many of those it publishes twice.
+const CROWD: usize = 4;
+const TWINS: usize = 2;
 
 /// The numbers of a producer's messages that it has yet to publish.
 #[derive(Default)]
@@ -68,8 +69,8 @@ struct Outbox {
     picked: Option<usize>,
     /// Those that were picked before it.
     repeated: BTreeSet<usize>,
-    /// Whether it publishes the [`TWINS`] twice.
-    has_twins: bool,
+    /// How many crowds it has published.
+    crowds: usize,
 }
 
 impl Outbox {
@@ -98,16 +99,21 @@ impl Outbox {
             }
             self.again.remove(&number);
             self.next = self.next.max(number + 1);
-            let with_twin = bytes + body.len() + 4 + self.key_bytes;
-            if self.has_twins && TWINS.contains(&number) && 4 + with_twin <= largest {
-                bytes = with_twin;
-                numbers.push(number);
-                bodies.push(body.clone().into_bytes());
-            }
             numbers.push(number);
             bodies.push(body.into_bytes());
         }
         (numbers, bodies)
+    }
+
+    /// Have the last messages of a batch twice, as far as a node takes that.
+    fn add_twins(&self, numbers: &mut Vec<usize>, bodies: &mut Vec<Vec<u8>>) {
+        let size = |body: &Vec<u8>| body.len() + 4 + self.key_bytes;
+        for place in (0..numbers.len()).rev().take(TWINS) {
+            if 4 + bodies.iter().map(size).sum::<usize>() + size(&bodies[place]) <= self.largest_batch {
+                numbers.insert(place, numbers[place]);
+                bodies.insert(place, bodies[place].clone());
+            }
+        }
     }
 
     /// Pick `percent` of the messages that got `OK`, to publish them once more.
@@ -178,14 +184,19 @@ async fn produce_steadily(
                 Observer::new(board).await_readiness(node).await;
             }
             let (mut ticks, mut numbers, mut bodies) = (turn.lock().await, Vec::new(), Vec::new());
+            let mut crowds = 0;
             while numbers.is_empty() {
                 ticks.tick().await;
-                // Without a key, the user's check would be told of two jobs.
-                let has_twins = key_prefix.is_some() && wants_twins(board, producer);
-                outbox.lock().has_twins = has_twins;
-                let due = (began.elapsed().as_millis() as f64 * per_ms) as usize;
+                crowds = crowds_wanted(board, producer);
+                let due = (began.elapsed().as_millis() as f64 * per_ms) as usize + crowds * CROWD;
                 (numbers, bodies) =
                     outbox.lock().take(producer, due.min(board.plan.most_messages_of(producer)));
+            }
+            let is_crowd = numbers.len() > 1 && outbox.lock().crowds < crowds;
+            if is_crowd {
+                reverse(board, producer, &mut numbers, &mut bodies);
+                outbox.lock().add_twins(&mut numbers, &mut bodies);
+                outbox.lock().crowds = crowds;
             }
             drop(ticks);
             // A node may hang up on a message or batch that is too large before the producer can read why.
@@ -213,7 +224,8 @@ async fn produce_steadily(
             // A repeat is late on purpose.
             let oldest = numbers.iter().find(|number| !outbox.lock().repeated.contains(number));
             if let Some(oldest) = oldest {
-                let took = (began.elapsed().as_millis() as f64 - (oldest + 1) as f64 / per_ms) as u64;
+                let due_ms = (oldest + 1).saturating_sub(crowds * CROWD) as f64 / per_ms;
+                let took = (began.elapsed().as_millis() as f64 - due_ms) as u64;
                 let mut ledger = board.ledger.lock();
                 ledger.slowest_publish = ledger.slowest_publish.max(took);
             }
@@ -228,6 +240,7 @@ async fn produce_steadily(
                 outbox.lock().pick_repeats(&numbers, producer.repeats);
             } else {
                 outbox.lock().again.extend(numbers);
+                outbox.lock().crowds -= usize::from(is_crowd);
                 sleep((began.elapsed() - attempted).max(Duration::from_secs(1))).await;
             }
         }
@@ -235,12 +248,20 @@ async fn produce_steadily(
     try_join_all(board.plan.entrances_of(producer).into_iter().map(publish_at)).await.map(drop)
 }
 
-/// Only the user's worker meets them. A test suite that ends by itself may count its messages.
-fn wants_twins(board: &Board, producer: &Producer) -> bool {
-    let is_of_jobs = board.plan.random == Some(Intensity::Jobs) && matches!(producer.protocol, Protocol::Nsq);
-    is_of_jobs && {
-        let outside = &board.ledger.lock().outside;
-        !outside.consumed.is_empty() && !outside.ends_itself
+/// Only the user's worker meets them.
+fn crowds_wanted(board: &Board, producer: &Producer) -> usize {
+    let outside = &board.ledger.lock().outside;
+    let is_consumed = outside.consumed.keys().any(|queue| topic_of(queue) == producer.topic);
+    if is_consumed { outside.timing.crowds } else { 0 }
+}
+
+/// Have the later messages of a batch overtake the earlier ones, unless a channel promises order.
+fn reverse(board: &Board, producer: &Producer, numbers: &mut [usize], bodies: &mut [Vec<u8>]) {
+    let mut ledger = board.ledger.lock();
+    if !ledger.channels_of(&producer.topic).any(|queue| ledger.is_ordered(&board.plan, queue)) {
+        numbers.reverse();
+        bodies.reverse();
+        ledger.outside.timing.overtaken.extend(bodies.iter().skip(1).map(|body| fingerprint(body)));
     }
 }
 

@@ -187,6 +187,7 @@ impl Nemesis {
         let outside = &mut board.ledger.lock().outside;
         outside.acks_to_lose.clear();
         outside.oks_to_lose.clear();
+        outside.timing.oks_to_delay = 0;
         outside.partial_batches.are_wanted = false;
         Ok(())
     }
@@ -242,6 +243,14 @@ impl Nemesis {
         observer.list_deletions().await?;
         observer.take_census(cut_short).await;
         Ok(())
+    }
+
+    /// Count the messages that are left now that the program has exited. It may have published until then.
+    #[bruit_env::compiled_once(local)]
+    pub async fn count_again(&self) {
+        if let Err(error) = Observer::new(&self.board).count_at_exit().await {
+            self.notes.lock().push(format!("LEFT is from before the program's exit: {error}"));
+        }
     }
 
     /// What looks at the consumers once the faults are over.

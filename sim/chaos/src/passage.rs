@@ -24,7 +24,7 @@ use crate::{
     ack_tap::AckTap,
     amqp_tap::{AmqpTap, is_amqp},
     board::{Board, Client, Cut},
-    conduct::{Moment, Probe},
+    conduct::{Moment, OUTSIDER, Probe},
     http_tap::HttpTap,
     ledger::Party,
     link::CHUNK,
@@ -34,6 +34,7 @@ use crate::{
     plan::Protocol,
     socket::ClientEnd,
     tap::{HELD_MAX, NsqTap, Tap},
+    timing,
     trap::Trap,
 };
 
@@ -47,6 +48,10 @@ const SPLIT_INTERVAL_MS: u64 = 2000;
 const SPLIT_PAUSE: Duration = Duration::from_millis(50);
 /// How often to look whether a trap has opened.
 const TRAP_INTERVAL: Duration = Duration::from_millis(1);
+/// For how long a late `OK` waits for its job, and then some more. Together that is below the timeouts of clients.
+const JOB_WAIT: Duration = Duration::from_millis(1750);
+const AFTER_JOB: Duration = Duration::from_millis(250);
+const JOB_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Passage {
     board: Arc<Board>,
@@ -60,6 +65,7 @@ pub(crate) struct Passage {
     end: ClientEnd,
     /// Whether the client has only the first piece of a frame.
     is_mid_frame: AtomicBool,
+    has_hung_up: AtomicBool,
 }
 
 impl Passage {
@@ -86,6 +92,7 @@ impl Passage {
             tap: Mutex::new(tap),
             end,
             is_mid_frame: AtomicBool::new(false),
+            has_hung_up: AtomicBool::new(false),
         }
     }
 
@@ -248,17 +255,60 @@ impl Passage {
             request.clear();
             request.extend(rest);
         }
+        self.end_leases();
+    }
+
+    fn end_leases(&self) {
         let ending = std::mem::take(&mut self.board.ledger.lock().outside.ending);
         if !ending.is_empty() {
             self.board.spawn(Observer::new(&self.board).end_leases(ending));
         }
     }
 
+    fn is_of_program(&self) -> bool {
+        self.name == OUTSIDER && self.board.plan.tests_program()
+    }
+
     /// The worst moment for a producer to lose its connection: its publish is stored, and it never hears so.
-    fn loses_ok(&self, answer: &[u8]) -> bool {
-        let topic = self.tap.lock().accepted_topic(answer);
-        topic.is_some_and(|topic| self.board.ledger.lock().outside.loses_ok(&topic))
-            || self.client(|it| it.cut.is_some() && it.consumes.is_none() && !it.publishes.is_empty())
+    fn loses_ok(&self, topic: Option<&str>) -> bool {
+        let is_lost = topic.is_some_and(|topic| self.board.ledger.lock().outside.loses_ok(topic))
+            || self.client(|it| it.cut.is_some() && it.consumes.is_none() && !it.publishes.is_empty());
+        if is_lost && topic.is_some() && self.is_of_program() {
+            self.board.ledger.lock().outside.timing.made.insert(timing::Moment::LostOk);
+        }
+        is_lost
+    }
+
+    /// Hold an `OK` of the user's program for a kill, or until its job is done. Return whether the program is still waiting.
+    async fn hold_ok(&self, topic: &str) -> bool {
+        self.board.ledger.lock().outside.note_stored(self.number);
+        if self.wait_in(|trap| matches!(trap, Trap::HoldsOk(it) if *it == self.number)).await {
+            return self.board.ledger.lock().outside.phase != Phase::Down;
+        }
+
+        let Some(body) = self.board.ledger.lock().delays_ok(self.number, topic) else { return true };
+        let finished = async {
+            while !self.board.ledger.lock().has_finished(topic, body) {
+                sleep(JOB_INTERVAL).await;
+            }
+        };
+        if timeout(JOB_WAIT, finished).await.is_ok() {
+            self.board.ledger.lock().outside.timing.made.insert(timing::Moment::LateOk);
+            sleep(AFTER_JOB).await;
+        }
+        !self.has_hung_up.load(Ordering::Relaxed)
+    }
+
+    /// Hold what a consumer of the user's program gets while `jobs` gathers messages for it.
+    async fn hold_deliveries(&self) {
+        if !self.is_of_program() || self.client(|it| it.consumes.is_none()) {
+            return;
+        }
+        self.end_leases();
+        let until = self.board.ledger.lock().outside.timing.closed_until;
+        if let Some(left_ms) = until.checked_sub(self.board.clock()) {
+            sleep(Duration::from_millis(left_ms)).await;
+        }
     }
 
     /// Whether a `disconnect` waits for the FIN or ack that the client has just sent.
@@ -276,6 +326,7 @@ impl Passage {
         if !self.end.is_outside() {
             return;
         }
+        self.has_hung_up.store(has_hung_up, Ordering::Relaxed);
         if !has_hung_up {
             self.board.ledger.lock().outside.note_request(self.node);
         }
@@ -314,12 +365,19 @@ impl Passage {
                 sleep(delay).await;
             }
             self.unblocked().await;
-            if read? == 0 || self.loses_ok(&chunk) {
+            let accepted = self.tap.lock().accepted_topic(&chunk);
+            if read? == 0 || self.loses_ok(accepted.as_deref()) {
+                return Ok(());
+            }
+            if let Some(topic) = accepted.filter(|_| self.is_of_program())
+                && !self.hold_ok(&topic).await
+            {
                 return Ok(());
             }
 
             self.tap.lock().read_from_node(&chunk);
             self.tap.lock().rewrite_response(&mut chunk);
+            self.hold_deliveries().await;
             // A fault counts the time of its job from here.
             let was_trapped = self.wait_in(|trap| matches!(trap, Trap::HoldsDelivery(_))).await;
             let split = if may_interfere && !was_trapped { self.split(&chunk) } else { None };

@@ -2,6 +2,7 @@
 
 use std::{
     borrow::Cow,
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
     io::{self, Write},
 };
@@ -13,11 +14,16 @@ use serde::Serialize;
 use crate::{
     attempts::Attempt,
     history::{Entry, Histories},
+    judge::times_meant,
     ledger::{Ledger, Publish},
+    named,
     nemesis::Nemesis,
     outside::key_of,
     plan::Plan,
 };
+
+/// Of how many messages a report has the history.
+const HISTORIES_MAX: usize = 3;
 
 #[derive(Serialize)]
 struct Line<'a> {
@@ -55,10 +61,7 @@ impl Nemesis {
         let mut ledger = self.board.ledger.lock();
         ledger.conduct.has_check = true;
 
-        let mut all =
-            Vec::from_iter(ledger.attempts.keys().flat_map(|topic| lines(&self.board.plan, &ledger, topic)));
-        all.sort_by_key(|line| line.publish.answered);
-        for line in all {
+        for line in all_lines(&self.board.plan, &ledger) {
             serde_json::to_writer(&mut out, &line)?;
             out.write_all(b"\n")?;
         }
@@ -68,6 +71,45 @@ impl Nemesis {
             ledger.attempts.iter().filter(|(_, it)| it.count().is_none() || it.contents().is_none());
         Ok(partial.map(|(topic, _)| topic.clone()).collect())
     }
+
+    /// The histories of the messages that the `output` of a check names. Those to which most has happened come first.
+    pub fn histories_named_in(&self, output: &str) -> String {
+        let ledger = self.board.ledger.lock();
+        let all = all_lines(&self.board.plan, &ledger);
+        let mut named = Vec::from_iter(named::find(output, all.iter().map(Line::names)));
+        named.sort_by_key(|(position, _)| Reverse(all[*position].history.len()));
+
+        let mut text = Vec::new();
+        for (position, name) in named.iter().take(HISTORIES_MAX) {
+            let Line { topic, history, .. } = &all[*position];
+            text.push(format!("The check says {name:?}, which fits this message of {topic}:\n"));
+            text.extend(history.iter().map(|entry| format!("  {entry}\n")));
+        }
+        if named.len() > HISTORIES_MAX {
+            let more = named.len() - HISTORIES_MAX;
+            text.push(format!("Its words fit {more} more. CHAOS_PUBLISHED_FILE gives it every history\n"));
+        }
+        text.concat()
+    }
+}
+
+impl Line<'_> {
+    /// What a check may call it.
+    fn names(&self) -> BTreeSet<String> {
+        let mut names = BTreeSet::from_iter(self.headers.values().map(|value| value.to_string()));
+        names.extend(self.history.iter().filter_map(|entry| entry.id).map(str::to_owned));
+        if let Body::Text(body) = self.body {
+            names.extend(named::values(body));
+        }
+        names
+    }
+}
+
+/// In the order of their `OK`s.
+fn all_lines<'a>(plan: &Plan, ledger: &'a Ledger) -> Vec<Line<'a>> {
+    let mut all = Vec::from_iter(ledger.attempts.keys().flat_map(|topic| lines(plan, ledger, topic)));
+    all.sort_by_key(|line| line.publish.answered);
+    all
 }
 
 fn lines<'a>(plan: &Plan, ledger: &'a Ledger, topic: &'a str) -> Vec<Line<'a>> {
@@ -78,7 +120,8 @@ fn lines<'a>(plan: &Plan, ledger: &'a Ledger, topic: &'a str) -> Vec<Line<'a>> {
     }
     let mut channels = Finished::of(ledger, topic);
 
-    let (mut lines, mut listed) = (Vec::new(), BTreeSet::new());
+    let meant = times_meant(plan, ledger, topic);
+    let (mut lines, mut listed) = (Vec::new(), BTreeMap::<_, usize>::new());
     for publish in ledger.publishes(topic) {
         let is_numbered =
             plan.producers.iter().any(|it| it.name == publish.party.client && it.bodies.is_empty());
@@ -88,8 +131,11 @@ fn lines<'a>(plan: &Plan, ledger: &'a Ledger, topic: &'a str) -> Vec<Line<'a>> {
             let Some(Content { headers, body }) = content else { continue };
             let key = key_of(headers).map(String::from_utf8_lossy);
 
-            // A retry is the same message. Without a key or a number, equal bodies may be meant.
-            if (key.is_some() || is_numbered) && !listed.insert((print, key.clone())) {
+            // A retry is the same message. Without a key or a number, only the plan can tell how many equal bodies are meant.
+            let most = if key.is_some() || is_numbered { Some(1) } else { meant.get(&print).copied() };
+            let count = listed.entry((print, key.clone())).or_default();
+            *count += 1;
+            if most.is_some_and(|most| *count > most) {
                 continue;
             }
             lines.push(Line {

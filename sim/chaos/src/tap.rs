@@ -5,6 +5,7 @@ use std::{collections::VecDeque, mem, ops::Range, sync::Arc, time::Duration};
 use bruit_node::Config;
 use bruit_wire::nsq::{
     Command, Content, Decoded, Decoder, Frame, FrameDecoder, FrameType, MAGIC_V2, MessageView, Phase, Rules,
+    set_attempts,
 };
 
 use crate::{
@@ -84,6 +85,8 @@ pub(crate) struct NsqTap {
     lost_ack: Option<LostAck>,
     /// Where the delays begin that are to be cut in the client's latest bytes.
     long_delays: Vec<usize>,
+    /// The frame of a message that the user's program gets again, as it would after its timeout.
+    timed_out: Vec<u8>,
 }
 
 /// A command that awaits its response.
@@ -123,6 +126,7 @@ impl NsqTap {
             holding: Holding::default(),
             lost_ack: None,
             long_delays: Vec::new(),
+            timed_out: Vec::new(),
         }
     }
 
@@ -195,6 +199,9 @@ impl NsqTap {
             _ => bytes.into(),
         });
         let bodies = Vec::from_iter(bodies.map(|content| attempts.add(content, None, sent, defer)));
+        for body in bodies.iter().filter(|_| self.is_of_program()) {
+            ledger.outside.await_ok(self.connection, topic, *body, sent);
+        }
         if let Some(evidence) = ledger.evidence.as_mut().filter(|_| bodies.len() > 1) {
             evidence.batches.entry(topic.to_owned()).or_default().push(bodies.clone());
         }
@@ -239,6 +246,12 @@ impl NsqTap {
                     ledger.delivered(&self.queue, &message, &self.party, now);
                     if self.is_of_program() {
                         ledger.outside.note_delivery();
+                    }
+                    if self.is_of_program() && ledger.outside.ends_lease(&self.queue, now) {
+                        let again = MessageView { attempts: message.attempts.saturating_add(1), ..message };
+                        ledger.delivered(&self.queue, &again, &self.party, now);
+                        self.timed_out = bytes.to_vec();
+                        set_attempts(&mut self.timed_out, again.attempts);
                     }
                     let timeout_ms = self.config().limits.msg_timeout.as_millis() as u64;
                     self.holding.take(&mut ledger, &self.queue, message.id, timeout_ms, now);
@@ -323,6 +336,12 @@ impl Tap for NsqTap {
             if digits.len() == width {
                 rest[..width].copy_from_slice(digits.as_bytes());
             }
+        }
+    }
+
+    fn rewrite_response(&mut self, bytes: &mut Vec<u8>) {
+        if self.is_between_frames() {
+            bytes.append(&mut self.timed_out);
         }
     }
 

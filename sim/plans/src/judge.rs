@@ -7,12 +7,15 @@ mod coverage;
 mod failures;
 mod jobs;
 mod keys;
+mod life;
+mod seen;
 mod work;
 
 use std::time::Duration;
 
 use bruit_wire::human::{bytes, count, counted, grouped};
 
+pub use self::jobs::times_meant;
 use crate::{
     fault::{Fault, Target},
     figure::Figure,
@@ -78,6 +81,7 @@ pub fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &str) -> 
         report.note_unconfirmed(&run);
         report.judge_failures(&run);
         report.judge_coverage(&run, &log);
+        report.note_unfinished(&run);
     }
     report.judge_figures(plan);
     report.verdict = verdict(plan, &report, ledger);
@@ -276,7 +280,8 @@ impl Report {
             [worst.start, worst.end].map(|at| ((at / run.axis.step_ms) as usize).min(run.axis.steps));
         let peak =
             (first..last).max_by_key(|step| series.waiting[*step]).filter(|peak| *peak > first && took > 0);
-        if let Some(peak) = peak {
+        // `jobs` makes a backlog on purpose.
+        if let Some(peak) = peak.filter(|_| !run.plan.aims_at_jobs()) {
             let mean = |rates: &[u64]| {
                 grouped(rates[first..=peak].iter().sum::<u64>() as f64 / (peak + 1 - first) as f64)
             };

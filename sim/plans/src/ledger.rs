@@ -358,6 +358,9 @@ impl Ledger {
         if let Some(attempts) = self.attempts.get_mut(&topic) {
             attempts.answer(&publish.bodies, publish.sent, publish.answered);
         }
+        if publish.party.client == OUTSIDER {
+            self.outside.note_ok(&topic, &publish.bodies);
+        }
         if self.refusing.remove(&publish.party.node) {
             self.note(publish.answered, format!("{} takes publishes again", publish.party.node));
         }

@@ -34,6 +34,7 @@ pub mod report;
 mod scene;
 mod schedule;
 pub mod story;
+pub mod timing;
 pub mod traffic;
 pub mod trap;
 pub mod uses;

@@ -13,6 +13,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::{
     id::Id,
+    timing::Timing,
     trap::{Trap, Workload},
 };
 
@@ -34,6 +35,11 @@ pub const UNTIL_KILLED: Duration = Duration::from_secs(3);
 /// For how long the message of a late repeat stays away: from the beginning of `jobs` until after its end.
 pub(crate) const LATE: Duration = Duration::from_secs(35);
 
+/// bruit's clients retry a publish for 15 s, with pauses of up to a second. Only then does the program learn of it.
+const RETRIED_MS: u64 = 15_000;
+/// A publish without `OK` may still have been under way if the program was stopped this soon after it.
+const UNDER_WAY_MS: u64 = 3000;
+
 /// Times are milliseconds since the plan began.
 #[derive(Default)]
 pub struct Outside {
@@ -42,9 +48,6 @@ pub struct Outside {
     pub consumed: BTreeMap<String, Via>,
     /// The position of the node at which it has last consumed, or else published.
     pub node: Option<usize>,
-    pub uses_sqs: bool,
-    /// Whether a command of the user's is going to check its data.
-    pub has_check: bool,
     /// Whether it is to exit by itself, as a test suite does.
     pub ends_itself: bool,
     pub has_published: bool,
@@ -76,8 +79,13 @@ pub struct Outside {
     /// Whether the last message that it has got was no new job.
     is_at_repeat: bool,
     pub trap: Trap,
-    /// Its publishes over HTTP, by the topic that they name and their key.
+    pub timing: Timing,
+    /// Its publishes over HTTP and AMQP, by the topic that they name and their key.
     pub publishes: BTreeMap<(String, String), Tries>,
+    /// Those over any protocol that have had no `OK`, by topic and body, each with the connection of its last try.
+    unanswered: BTreeMap<(String, u64), (u64, Tries)>,
+    /// Whether one of them was refused for long before it got one.
+    was_refused_for_long: bool,
     /// When faults have ended its process.
     pub stops: Vec<u64>,
     /// When `kill program` has struck, and when it was sent SIGTERM.
@@ -86,6 +94,8 @@ pub struct Outside {
     /// Whether it was still running when all was over, which a test suite is not.
     pub is_service: bool,
     pub sigterm: Sigterm,
+    /// How many unfinished messages each `topic/channel` had once it had exited.
+    pub left_at_exit: BTreeMap<String, u64>,
 }
 
 /// Which of the program's batches fail.
@@ -168,6 +178,21 @@ pub struct Tries {
     pub oks: u64,
 }
 
+impl Tries {
+    const fn new(now: u64) -> Self {
+        Self { first: now, last: now, count: 0, oks: 0 }
+    }
+
+    const fn add(&mut self, now: u64) {
+        self.last = now;
+        self.count += 1;
+    }
+
+    const fn are_long(&self) -> bool {
+        self.last > self.first + RETRIED_MS
+    }
+}
+
 impl Outside {
     /// The program asks a node for messages, or responds to its push.
     pub fn note_consumer(&mut self, queue: &str, via: Via, node: usize) {
@@ -217,9 +242,59 @@ impl Outside {
         }
     }
 
-    pub fn note_lease(&mut self, queue: &str, receipt: &str) {
+    /// It has sent a body on that connection, and waits for the `OK`.
+    pub fn await_ok(&mut self, connection: u64, topic: &str, body: u64, now: u64) {
+        let entry = self.unanswered.entry((topic.to_owned(), body));
+        let (latest, tries) = entry.or_insert((connection, Tries::new(now)));
+        *latest = connection;
+        tries.add(now);
+    }
+
+    /// The body that it has last sent to a topic on a connection, and that has had no `OK`.
+    pub(crate) fn awaited_body(&self, connection: u64, topic: &str) -> Option<u64> {
+        let own = self.unanswered.iter().filter(|((to, _), (on, _))| to == topic && *on == connection);
+        own.max_by_key(|(_, (_, tries))| tries.last).map(|((_, body), _)| *body)
+    }
+
+    /// A node has stored a publish of that connection, and its `OK` is on the way.
+    pub fn note_stored(&mut self, connection: u64) {
+        if !self.is_at_repeat {
+            self.trap.meet_ok(connection);
+        }
+    }
+
+    pub(crate) fn note_ok(&mut self, topic: &str, bodies: &[u64]) {
+        for body in bodies {
+            let answered = self.unanswered.remove(&(topic.to_owned(), *body));
+            self.was_refused_for_long |= answered.is_some_and(|(_, tries)| tries.are_long());
+        }
+    }
+
+    /// Whether the program has had to cope with the failure of a publish.
+    pub(crate) fn has_failed(&self, tries: &Tries, now: u64) -> bool {
+        let under_way = tries.last..tries.last + UNDER_WAY_MS;
+        let is_cut_short =
+            self.stops.iter().chain(&self.sigterms).chain([&now]).any(|it| under_way.contains(it));
+        (tries.oks == 0 && (tries.count > 1 || !is_cut_short)) || tries.are_long()
+    }
+
+    /// The same for any publish, with or without a key.
+    pub(crate) fn has_failed_body(&self, now: u64) -> bool {
+        self.was_refused_for_long || self.unanswered.values().any(|(_, tries)| self.has_failed(tries, now))
+    }
+
+    pub fn note_lease(&mut self, queue: &str, receipt: &str, now: u64) {
         self.note_delivery();
         self.leases.insert(receipt.to_owned(), queue.to_owned());
+        if self.ends_lease(queue, now) {
+            let (receipt, queue) = (receipt.to_owned(), queue.to_owned());
+            self.ending.push(Ending { receipt, queue, delay: Duration::ZERO });
+        }
+    }
+
+    /// Whether the message that the program has just got is to come again while it works on it.
+    pub fn ends_lease(&mut self, queue: &str, now: u64) -> bool {
+        !self.is_at_repeat && self.timing.ends_lease(queue, now)
     }
 
     /// A message counts as acknowledged once it is sent, so there is no ack to lose.
@@ -269,9 +344,7 @@ impl Outside {
     }
 
     pub fn try_publish(&mut self, name: (String, String), now: u64) {
-        let tries = self.publishes.entry(name).or_insert(Tries { first: now, last: now, count: 0, oks: 0 });
-        tries.last = now;
-        tries.count += 1;
+        self.publishes.entry(name).or_insert(Tries::new(now)).add(now);
     }
 
     /// The first bytes of an HTTP request without the acks that are lost. `None` if it has none.
@@ -305,6 +378,25 @@ impl Outside {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_publish_has_failed_unless_it_soon_got_its_ok_or_a_stop_cut_it_short() {
+        let mut outside = Outside::default();
+        outside.await_ok(1, "t", 7, 0);
+        assert!(!outside.has_failed_body(100) && outside.has_failed_body(10_000));
+        outside.stops.push(50);
+        assert!(!outside.has_failed_body(10_000));
+
+        outside.await_ok(2, "t", 7, 1000);
+        assert_eq!([1, 2].map(|connection| outside.awaited_body(connection, "t")), [None, Some(7)]);
+        outside.note_ok("t", &[7]);
+        assert!(!outside.has_failed_body(10_000));
+
+        outside.await_ok(2, "t", 8, 2000);
+        outside.await_ok(2, "t", 8, 18_000);
+        outside.note_ok("t", &[8]);
+        assert!(outside.has_failed_body(18_000));
+    }
 
     #[test]
     fn one_ack_is_lost_however_often_it_is_sent() {

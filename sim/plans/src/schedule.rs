@@ -158,13 +158,14 @@ fn round_of_jobs(plan: &Plan, rng: &mut StdRng) -> Vec<Fault> {
         (26_500, Kind::Disconnect, "producers", Target::Producers(None), 0),
         (28_000, Kind::Kill, "any", Target::AnyNode, 1),
     ];
-    // A simulated program gets no signals.
+    // A simulated program gets no signals, and no trap holds its `OK` for one more kill.
     let has_process = matches!(plan.mode, Mode::Real { has_program: true, .. });
-    let deploys = [22_500, 24_500].map(|at_ms| (at_ms, Kind::Restart, "program", Target::Program, 0));
+    let stops = [(22_500, Kind::Restart), (24_500, Kind::Restart), (26_000, Kind::Kill)]
+        .map(|(at_ms, kind)| (at_ms, kind, "program", Target::Program, 0));
     let has_program = matches!(plan.mode, Mode::Real { has_program: true, .. } | Mode::Test);
     let mut faults = Vec::new();
     for (at_ms, kind, name, target, seconds) in
-        round.into_iter().chain(deploys.into_iter().filter(|_| has_process))
+        round.into_iter().chain(stops.into_iter().filter(|_| has_process))
     {
         let at = Duration::from_millis(at_ms + 100 * rng.random_range(0..5_u64));
         if at < plan.length && (has_program || target != Target::Program) {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::id::Id;
+use crate::{id::Id, timing::Moment};
 
 /// How many jobs of a channel are timed.
 const TIMED_MAX: usize = 256;
@@ -27,6 +27,9 @@ pub enum Trap {
     AwaitsPublish,
     /// Nothing passes from the program on the connection with this number.
     HoldsPublish(u64),
+    AwaitsOk,
+    /// The node has stored a publish, and nothing passes to the program on that connection.
+    HoldsOk(u64),
 }
 
 /// The jobs that the program has got from one channel. Times are milliseconds.
@@ -42,7 +45,23 @@ pub struct Workload {
 
 impl Trap {
     pub const fn has_sprung(&self) -> bool {
-        matches!(self, Self::HoldsDelivery(_) | Self::HasFrozen | Self::HoldsPublish(_))
+        matches!(self, Self::HoldsDelivery(_) | Self::HasFrozen | Self::HoldsPublish(_) | Self::HoldsOk(_))
+    }
+
+    /// What a kill would meet now.
+    pub const fn moment_of_kill(&self) -> Option<Moment> {
+        match self {
+            Self::HoldsPublish(_) => Some(Moment::KillBeforePublish),
+            Self::HoldsOk(_) => Some(Moment::KillBeforeOk),
+            Self::HasFrozen => Some(Moment::KillAfterAck),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn meet_ok(&mut self, connection: u64) {
+        if matches!(self, Self::AwaitsOk) {
+            *self = Self::HoldsOk(connection);
+        }
     }
 
     pub(crate) fn meet_delivery(&mut self, queue: &str, id: &Id) {

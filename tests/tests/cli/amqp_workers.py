@@ -27,7 +27,7 @@ class Workers(unittest.TestCase):
             ("stays-away", "wrong", 'length = "5s"\nsettle = "2s"\nfaults = ["2s kill n1 for 1s"]'),
         )
         self.assertTrue(right.passed, right.output)
-        self.assertRegex(right.output, "\ntested: redelivery, duplicate publish")
+        self.assertRegex(right.output, "\ntested: .*duplicate publish.*redelivery")
         for wrong in forgets, acks_first, auto_ack, stays_away:
             self.assertTrue(wrong.harmed, wrong.output)
             self.assertNotIn("acknowledged and lost", wrong.output)
@@ -37,7 +37,8 @@ class Workers(unittest.TestCase):
     def test_jobs_aims_its_faults(self) -> None:
         right, short_memory = side_by_side(("dual-write", "right", JOBS), ("short-memory", "wrong", JOBS))
         self.assertTrue(right.passed, right.output)
-        self.assertRegex(right.output, "\ntested: redelivery, duplicate publish, repeat after restart, interrupted job, late repeat")
+        for situation in ["duplicate publish", "interrupted job", "repeat after restart", "redelivery", "late repeat", "expired lease"]:
+            self.assertRegex(right.output, f"\ntested: .*{situation}")
         self.assertTrue(short_memory.harmed, short_memory.output)
 
 

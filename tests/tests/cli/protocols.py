@@ -115,7 +115,7 @@ class Faults(Runs):
         sender = self.begin(plan("1m", "2s disconnect producers", "9s disconnect producers"), BOTO3, "-c", SENDER)
 
         for run in forgetful:
-            self.ends(run, 5, "(?s)\ntested: redelivery.*worked on twice")
+            self.ends(run, 5, "(?s)\ntested: [^\n]*redelivery.*worked on twice")
         self.ends(fifo, 0, "passed")
         self.ends(sender, 0, "stored twice")
 
@@ -164,18 +164,17 @@ class Waits(Runs):
         slow = polling("while not signals: poll(20)\nsignal.pause()")
         deaf = polling("while True: poll(5)")
         jobs = 'faults = "jobs"\n' + LOAD
-        unaimed, aimed = (self.begin(jobs, sys.executable, "-c", POLLER + FRAIL, check=it) for it in ["", "true"])
+        frail = self.begin(jobs, sys.executable, "-c", POLLER + FRAIL)
 
         starts = [word for stop in ["kill", "restart"] * 2 + ["kill"] * 2 for word in ("starting", "started", stop)]
         for run, node in [(nsq, "n3"), (push, r"n\d")]:
             said = self.ends(run, 0, f"kill {node} for 1s")
-            self.assertEqual(re.findall(r"(?m)(?:^|\d  )(starting|started|kill|restart)", said), starts)
+            self.assertEqual(re.findall(r"(?m)(?:^|\d  )(starting|started|kill|restart)(?! program is skipped)", said), starts)
         self.ends(written, 0, "kill n2")
         self.assertNotIn("was killed", self.ends(logs_at_exit, 5, "worked on twice"))
         self.ends(slow, 0, "did not exit in time after SIGTERM, and was killed after 30 s")
         self.ends(deaf, 5, "ignored SIGTERM")
-        self.ends(unaimed, 0, "(?s)kill n1 for 1s.*only a run with --check aims it")
-        self.assertNotIn("aims it", self.ends(aimed, 1, "kill n3 for 1s"))
+        self.ends(frail, 1, "kill n3 for 1s")
 
     def test_a_deploy_reaches_the_worker_behind_any_launcher_and_spares_its_pool(self) -> None:
         program = """

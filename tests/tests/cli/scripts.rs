@@ -52,6 +52,12 @@ fn jobs_does_the_common_harms() {
 }
 
 #[test]
+#[ignore = "long: tests/run all runs it"]
+fn jobs_aims_at_every_step_of_a_jobs_life() {
+    python(&["cli/job_life.py"], &[Need::Python]);
+}
+
+#[test]
 fn chaos_loses_acks_over_every_protocol() {
     python(&["cli/protocols.py", "Faults"], CHAOS);
 }
@@ -101,6 +107,11 @@ fn a_producer_that_cannot_go_on_ends_the_run() {
 #[test]
 fn sighup_reloads_every_service_and_ends_none() {
     python(&["cli/hangups.py"], &[Need::Program("openssl")]);
+}
+
+#[test]
+fn pub_outlasts_restarts_and_says_where_to_go_on() {
+    python(&["cli/publishing.py"], &[]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Follows consumers, their deliveries and their answers.
 
-use std::mem;
+use std::{mem, time::Duration};
 
 use amq_protocol::{
     protocol::{AMQPClass, basic},
@@ -139,7 +139,11 @@ impl AmqpTap {
             }
             return;
         }
+        let loses_lease = self.is_of_program() && ledger.outside.ends_lease(queue, now);
         drop(ledger);
+        if loses_lease {
+            self.repeat(consumer, id, Box::new(command.clone()), Duration::ZERO);
+        }
         let delivery = self.is_of_program().then(|| Box::new(command.clone()));
         self.channel(command.channel).held.insert(tag, Held { consumer: consumer.clone(), id, delivery });
     }
@@ -155,17 +159,17 @@ impl AmqpTap {
                 && let Some(redelivery) = ledger.loses_ack(&consumer.queue, &id, now)
             {
                 drop(ledger);
-                repeat::schedule(
-                    &self.board,
-                    &self.login,
-                    &consumer.name,
-                    (&id, &delivery),
-                    redelivery.delay(),
-                );
-                self.board.amqp.lock().originals.insert((consumer.queue, id), delivery);
+                self.repeat(&consumer, id, delivery, redelivery.delay());
             }
         }
         has_any
+    }
+
+    /// Have a delivery come again after a `delay`.
+    fn repeat(&self, consumer: &Consumer, id: Id, delivery: Box<Command>, delay: Duration) {
+        let mut shared = self.board.amqp.lock();
+        repeat::schedule(&self.board, &self.login, &consumer.name, (&id, &delivery), delay);
+        shared.originals.insert((consumer.queue.clone(), id), delivery);
     }
 
     /// Follow a `nack` or a `reject`.

@@ -66,6 +66,8 @@ impl AmqpTap {
             lives_ms.inspect(|ms| attempts.note_expiration(open.attempt, *ms));
             if !awaits_confirm {
                 *ledger.amqp.unconfirmed.entry(topic.clone()).or_default() += 1;
+            } else if self.is_of_program() {
+                ledger.outside.await_ok(self.connection, topic, open.attempt.body, sent);
             }
             if let Some(key) = open.key().filter(|_| self.is_of_program()) {
                 ledger.outside.try_publish((topic.clone(), key), sent);

@@ -8,20 +8,26 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Nemesis,
-    moments::HANG_UP,
+    moments::{HANG_UP, TURNS},
     strike::{Skipped, Stage, Strike},
 };
 use crate::{
     ledger::{Delivered, Ledger},
-    outside::{Redelivery, Sigterm, Via},
+    outside::{Redelivery, Sigterm},
     plan::Intensity,
     trap::Trap,
 };
 
 /// A plan that is shorter has only the beginning of `jobs`.
 const WHOLE_ROUND: Duration = Duration::from_secs(30);
-/// The time between the last kill of the program and that of a node, as `jobs` schedules them.
-const NODE_KILL_GAP_MS: u64 = 2500;
+/// How many `OK`s are late at the beginning, and again after the stops.
+const LATE_OKS: usize = 2;
+/// A later one could keep a worker busy when the disks are to fill up.
+const FIRST_LATE_OKS_MS: u64 = 1000;
+/// For how long deliveries are held, so that they come together.
+const GATHERING: Duration = Duration::from_secs(1);
+/// The time that the program has for one thing before the next comes.
+const PAUSE: Duration = Duration::from_millis(600);
 /// How long a fault waits for the jobs that earlier stops have interrupted.
 const RETRY_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -39,21 +45,33 @@ impl Nemesis {
             && !self.board.plan.faults.iter().any(|it| it.kind == fault.kind && it.at == fault.at)
     }
 
-    /// Hold back the repeat of each channel's first job, and fail entries of batches. The last kill comes after that, and ends
-    /// the leases of the jobs that have failed, however long they are.
+    /// Begin with a crowd of jobs and late `OK`s, hold back the repeat of each channel's first job, and fail entries of batches.
+    /// The last kill comes after that, and ends the leases of the jobs that have failed, however long they are.
     pub(super) async fn harm_first_jobs(&self, stage: &Stage<'_>, over: &Exiting) {
-        if !self.is_of_jobs() || stage.program.is_none() || self.board.plan.length < WHOLE_ROUND {
+        if !self.board.plan.aims_at_jobs() {
             return;
         }
+        if !self.board.ledger.lock().outside.ends_itself {
+            self.board.ledger.lock().outside.timing.crowds = 1;
+        }
+        if stage.program.is_none() || self.board.plan.length < WHOLE_ROUND {
+            return;
+        }
+        self.board.ledger.lock().outside.timing.oks_to_delay = LATE_OKS;
+
         let mut seen = BTreeSet::new();
         while timeout(POLL_INTERVAL, over.told()).await.is_err() {
+            let now = self.board.clock();
             let ledger = &mut *self.board.ledger.lock();
             ledger.outside.partial_batches.are_wanted = ledger.outside.kills.len() < 2;
             if !ledger.outside.stops.is_empty() {
                 continue;
             }
-            for (queue, via) in ledger.outside.consumed.clone() {
-                if seen.insert(queue.clone()) && self.can_repeat_late(ledger, &queue, via) {
+            if now > FIRST_LATE_OKS_MS {
+                ledger.outside.timing.oks_to_delay = 0;
+            }
+            for queue in ledger.outside.consumed.clone().into_keys() {
+                if seen.insert(queue.clone()) && self.can_repeat(ledger, &queue) {
                     ledger.outside.acks_to_lose.entry(queue).or_insert(Redelivery::Late);
                 }
             }
@@ -61,11 +79,53 @@ impl Nemesis {
     }
 
     /// In an ordered channel, the message would hold up the others. A test suite may be waiting for an empty one.
-    fn can_repeat_late(&self, ledger: &Ledger, queue: &str, via: Via) -> bool {
-        let is_ordered = via == Via::Fifo
-            || self.board.plan.policy(queue, "order").is_some()
-            || ledger.policies_of(queue).any(|it| it.policy.key == "order");
-        !is_ordered && !queue.ends_with("#ephemeral") && !ledger.outside.ends_itself
+    fn can_repeat(&self, ledger: &Ledger, queue: &str) -> bool {
+        !ledger.is_ordered(&self.board.plan, queue)
+            && !queue.ends_with("#ephemeral")
+            && !ledger.outside.ends_itself
+    }
+
+    /// Have jobs come together, outlast their leases, and run before their `OK`s. That follows the stops, since a second copy
+    /// could make up for a job that one has cost, and a stop could do a job's work again in peace.
+    async fn harm_last_jobs(&self, strike: &Strike<'_>) {
+        if self.board.plan.length < WHOLE_ROUND {
+            return;
+        }
+        // A crowd whose `OK` is lost would come again in another order.
+        self.await_program(strike, |outside| outside.oks_to_lose.is_empty()).await;
+        if self.is_worker() && !self.board.ledger.lock().outside.ends_itself {
+            self.gather_jobs(strike).await;
+            self.expire_leases(strike).await;
+        }
+        if self.board.ledger.lock().outside.has_published {
+            self.board.ledger.lock().outside.timing.oks_to_delay = LATE_OKS;
+            self.await_program(strike, |outside| outside.timing.oks_to_delay == 0).await;
+            pause(strike, PAUSE).await;
+        }
+    }
+
+    async fn gather_jobs(&self, strike: &Strike<'_>) {
+        let until = self.board.clock() + GATHERING.as_millis() as u64;
+        {
+            let timing = &mut self.board.ledger.lock().outside.timing;
+            timing.closed_until = until;
+            timing.crowds += 1;
+        }
+        pause(strike, GATHERING + PAUSE).await;
+    }
+
+    /// A program may rely on the policy `concurrency` for as long as it keeps its leases.
+    async fn expire_leases(&self, strike: &Strike<'_>) {
+        {
+            let ledger = &mut *self.board.ledger.lock();
+            let queues = ledger.outside.consumed.keys().filter(|queue| {
+                self.can_repeat(ledger, queue) && !ledger.has_policy(&self.board.plan, queue, "concurrency")
+            });
+            ledger.outside.timing.leases_to_end = queues.cloned().collect();
+        }
+        self.await_program(strike, |outside| outside.timing.leases_to_end.is_empty()).await;
+        self.board.ledger.lock().outside.timing.leases_to_end.clear();
+        pause(strike, PAUSE).await;
     }
 
     /// Have a fault of `jobs` wait for the program, or say why it is left out.
@@ -89,6 +149,14 @@ impl Nemesis {
             Sigterm::Slow | Sigterm::Ignored => Err("the program did not exit at the last one".to_owned()),
             Sigterm::NotSent | Sigterm::Exited => Ok(()),
         }
+    }
+
+    /// Whether the program's next kill has a moment that it has not met.
+    pub(super) fn check_kill(&self) -> Result<(), Skipped> {
+        let outside = &self.board.ledger.lock().outside;
+        let is_at_ok = outside.kills.len() == TURNS - 1;
+        (outside.has_published || !is_at_ok)
+            .ok_or_else(|| "it aims at an OK, and the program does not publish".to_owned())
     }
 
     /// Let the program finish the jobs that its stops have interrupted. A stop costs every job in flight an attempt, not only
@@ -133,8 +201,7 @@ impl Nemesis {
     /// a process that is killed retries nothing.
     async fn follow_stops(&self, strike: &mut Strike<'_>) -> Result<(), Skipped> {
         let _turn = self.aiming.lock().await;
-        let is_first = self.board.ledger.lock().outside.stops.is_empty();
-        if is_first || self.pause_before_unaimed_kill().is_some() {
+        if self.board.ledger.lock().outside.stops.is_empty() {
             return self.begin_now(strike);
         }
         self.await_start(strike).await
@@ -144,18 +211,12 @@ impl Nemesis {
     async fn aim_at_node(&self, strike: &mut Strike<'_>) -> Result<(), Skipped> {
         let plan = &self.board.plan;
         let _turn = self.aiming.lock().await;
-        if let Some(pause) = self.pause_before_unaimed_kill() {
-            let _ = timeout(pause, strike.stage.cut_short.told()).await;
-            let note =
-                "the node's kill may have missed the program: over SQS, only a run with --check aims it";
-            self.notes.lock().push(note.to_owned());
-            return self.begin_now(strike);
-        }
         self.await_start(strike).await?;
         self.await_retries(strike).await;
         // One of its workers may be up while another still declares its channel.
         let acked = self.board.ledger.lock().outside.acked;
         self.await_program(strike, |outside| outside.acked > acked).await;
+        self.harm_last_jobs(strike).await;
         self.begin_now(strike)?;
 
         let node = self.board.ledger.lock().outside.node;
@@ -168,13 +229,8 @@ impl Nemesis {
         }
         Ok(())
     }
+}
 
-    /// Programs for SQS, such as Celery, expect an endpoint that stays up, and get one from a sidecar or a load balancer.
-    /// Their runs from before `--check` have to keep passing, so there the kill stays at the first node and waits for no start.
-    fn pause_before_unaimed_kill(&self) -> Option<Duration> {
-        let now = self.board.clock();
-        let outside = &self.board.ledger.lock().outside;
-        let due = outside.stops.last().map_or(now, |stop| stop + NODE_KILL_GAP_MS);
-        (outside.uses_sqs && !outside.has_check).then(|| Duration::from_millis(due.saturating_sub(now)))
-    }
+async fn pause(strike: &Strike<'_>, time: Duration) {
+    let _ = timeout(time, strike.stage.cut_short.told()).await;
 }

@@ -23,6 +23,8 @@ use crate::{
 const START_WAIT: Duration = Duration::from_secs(30);
 /// How long a fault waits for each ack, delivery or publish.
 const MOMENT_WAIT: Duration = Duration::from_secs(2);
+/// At how many moments kills strike in turn.
+pub(super) const TURNS: usize = 4;
 /// How many jobs may end before a stop has met one.
 const JOBS_TRIED: usize = 3;
 /// No timer meets the middle of a shorter job.
@@ -72,6 +74,9 @@ impl Nemesis {
         if is_restart && self.is_drawn_by_jobs(&strike.fault) {
             self.check_deploy()?;
         }
+        if !is_restart && self.is_drawn_by_jobs(&strike.fault) {
+            self.check_kill()?;
+        }
         if self.is_of_jobs() {
             self.await_start(strike).await?;
             self.await_retries(strike).await;
@@ -103,13 +108,20 @@ impl Nemesis {
         }
     }
 
-    /// Kills take turns to strike during a job, at an ack, and at a publish.
+    /// Kills take turns to strike during a job, at an ack, at a publish, and at its `OK`.
     async fn await_moment_of_kill(&self, strike: &Strike<'_>, program: &Program) {
         let (kills, has_published) = {
             let outside = &self.board.ledger.lock().outside;
             (outside.kills.len(), outside.has_published)
         };
-        if kills % 3 == 2 && has_published && self.spring(strike, Trap::AwaitsPublish).await {
+        let at_publish = match kills % TURNS {
+            2 => Some(Trap::AwaitsPublish),
+            3 => Some(Trap::AwaitsOk),
+            _ => None,
+        };
+        if let Some(trap) = at_publish.filter(|_| has_published)
+            && self.spring(strike, trap).await
+        {
             return;
         }
         if !self.is_worker() {
@@ -119,7 +131,7 @@ impl Nemesis {
         self.lose_ack(strike, kills).await;
         // A worker that acks first seems to take no time.
         let is_instant = self.longest_job().is_some_and(|(_, ms)| ms < SHORTEST_JOB_MS);
-        if kills % 3 == 1 || is_instant {
+        if kills % TURNS == 1 || is_instant {
             self.await_ack(strike, program).await;
         } else {
             self.await_job(strike).await;
@@ -132,7 +144,7 @@ impl Nemesis {
             let outside = &mut self.board.ledger.lock().outside;
             // A worker takes no other job while it waits for its delete, so most kills leave those of FIFO queues alone.
             let queues =
-                outside.consumed.iter().filter(|(_, via)| **via != Via::Fifo || kills.is_multiple_of(4));
+                outside.consumed.iter().filter(|(_, via)| **via != Via::Fifo || kills.is_multiple_of(TURNS));
             outside.acks_to_lose.extend(queues.map(|(queue, _)| (queue.clone(), Redelivery::AfterKill)));
             outside.lost_acks
         };
@@ -249,7 +261,7 @@ impl Nemesis {
             let outside = &mut self.board.ledger.lock().outside;
             outside.stops.push(now);
             outside.kills.extend((strike.fault.kind == Kind::Kill).then_some(now));
-            outside.trap = Trap::Open;
+            outside.timing.made.extend(mem::take(&mut outside.trap).moment_of_kill());
         }
         self.endure(strike).await;
 

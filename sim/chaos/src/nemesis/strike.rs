@@ -174,6 +174,11 @@ impl Nemesis {
         self.board.ledger.lock().faults.insert(*position, (fault.clone(), end));
         self.board.ledger.lock().note(at, fault.to_string());
         let awaited = self.arm_disconnect(fault);
+        // Every run of `jobs` has the same faults, so their advice would say nothing about this program.
+        let advice = match self.board.plan.aims_at_jobs() {
+            true => String::new(),
+            false => format!("\n      {}", fault.advice()),
+        };
         let met = self.board.change(|now| {
             now.faults.insert(*position, fault.clone());
             let mut hit = 0;
@@ -184,7 +189,7 @@ impl Nemesis {
                 hit += 1;
             }
             if let Some(request) = awaited.filter(|_| hit == 0) {
-                return format!(": at {request}\n      {}", fault.advice());
+                return format!(": at {request}{advice}");
             }
             let is_used = |node| now.connected_at.get(node).is_some_and(|at| at.elapsed() < BETWEEN_REQUESTS);
             let whom = match (hit, &fault.target) {
@@ -194,7 +199,7 @@ impl Nemesis {
                 _ => format!(": {}", counted(hit, "connection")),
             };
             now.met.insert(*position);
-            format!("{whom}\n      {}", fault.advice())
+            whom + &advice
         });
         (stage.tell)(&format!("{}  {fault}{met}", clock(at)));
     }

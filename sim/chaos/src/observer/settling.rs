@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bruit_env::exit::Exiting;
 use bruit_plans::{
     fault::Queue,
@@ -79,8 +79,7 @@ impl Observer {
             let whole = self.until(node, "/nodes", |nodes| self.is_whole(nodes));
             whole.await.context("the nodes have not found each other again")?;
             let since_ms = began.elapsed().as_millis() as u64;
-            let queues = self.ask(Method::GET, node, "/mesh/queues").await?;
-            let queues = Queues::deserialize(queues).context("a node lists its queues in an unknown form")?;
+            let queues = self.queues(node).await?;
             let mut backlogs = backlogs(&queues, since_ms);
             // Such a channel outlives a worker that pulls by a minute, and nobody comes back for it.
             backlogs.retain(|queue, _| !self.board.ledger.lock().uses.is_left(queue));
@@ -121,6 +120,22 @@ impl Observer {
                 sleep(Duration::from_secs(1)).await;
             }
         }
+    }
+
+    /// Record how many messages the program has left behind.
+    pub(crate) async fn count_at_exit(&self) -> Result<()> {
+        let queues = self.queues(self.running().first().context("no node is running")?.1).await?;
+        ensure!(queues.missing.iter().all(|it| it.away), "a node does not respond");
+        let mut backlogs = backlogs(&queues, 0);
+        let mut ledger = self.board.ledger.lock();
+        backlogs.retain(|queue, _| !ledger.uses.is_left(queue));
+        ledger.outside.left_at_exit = backlogs.into_iter().map(|(queue, it)| (queue, it.left)).collect();
+        Ok(())
+    }
+
+    async fn queues(&self, node: SocketAddr) -> Result<Queues> {
+        let queues = self.ask(Method::GET, node, "/mesh/queues").await?;
+        Queues::deserialize(queues).context("a node lists its queues in an unknown form")
     }
 
     /// Whether a `topic/channel` is a queue of the plan's `[bindings]`. Those have checks of their own.

@@ -56,7 +56,6 @@ pub(crate) enum Asked {
 
 impl Recorder<'_> {
     pub(crate) fn request(&mut self, call: &Call) -> Option<Asked> {
-        self.ledger.outside.uses_sqs |= self.is_of_program;
         let queue = call.queue.clone();
         if matches!(call.action.as_str(), "CreateQueue" | "SetQueueAttributes") {
             self.configure(call);
@@ -195,7 +194,7 @@ impl Recorder<'_> {
         self.ledger.delivered(queue, &view, self.party, self.now);
         self.ledger.receipts.insert(received.receipt.to_owned(), received.id);
         if self.is_of_program {
-            self.ledger.outside.note_lease(queue, received.receipt);
+            self.ledger.outside.note_lease(queue, received.receipt, self.now);
         }
     }
 }

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use super::Run;
 use crate::{
     conduct::OUTSIDER,
-    ledger::{Delivered, Id, Step, fingerprint},
-    plan::topic_of,
+    ledger::{Delivered, Id, Ledger, Step, fingerprint},
+    plan::{Plan, topic_of},
 };
 
 /// The messages of one job, in the order of their first deliveries.
@@ -25,7 +25,7 @@ enum Identity<'a> {
 
 /// The jobs that a channel has delivered, the earliest first.
 pub(super) fn of<'a>(run: &Run<'a>, queue: &str) -> Vec<Job<'a>> {
-    let meant = times_meant(run, queue);
+    let meant = times_meant(run.plan, run.ledger, queue);
     // What the program publishes again after an `OK` is no retry. A job may send itself on, with its headers.
     let is_reused = |key: &String| {
         run.ledger
@@ -52,7 +52,7 @@ pub(super) fn of<'a>(run: &Run<'a>, queue: &str) -> Vec<Job<'a>> {
 }
 
 /// How often the plan's producers have meant to send each body. Lines of a file that others send too are left out.
-fn times_meant(Run { plan, ledger, .. }: &Run<'_>, queue: &str) -> BTreeMap<u64, usize> {
+pub fn times_meant(plan: &Plan, ledger: &Ledger, queue: &str) -> BTreeMap<u64, usize> {
     let mut meant = BTreeMap::new();
     for producer in plan.producers.iter().filter(|it| it.topic == topic_of(queue)) {
         let sent = ledger.produced.get(&producer.name).copied().unwrap_or(0);

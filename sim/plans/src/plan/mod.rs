@@ -334,6 +334,11 @@ impl Plan {
         matches!(self.mode, Mode::Real { has_program, .. } if has_program || self.consumers.is_empty())
     }
 
+    /// Whether the user's program meets the faults of `jobs`.
+    pub fn aims_at_jobs(&self) -> bool {
+        self.tests_program() && self.random == Some(Intensity::Jobs)
+    }
+
     /// Whether a producer gives each message an idempotency key, as bruit's clients do. Only the user's program reads it.
     pub fn sends_keys(&self, producer: &Producer) -> bool {
         let longest = producer.bodies.iter().map(String::len).max().unwrap_or(producer.size);

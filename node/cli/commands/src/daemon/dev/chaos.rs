@@ -106,9 +106,6 @@ pub(super) async fn run(
     say(&format!("{} in one process, {root}", counted(plan.nodes.len() as u64, "node")));
     let (length, msg_timeout) = (show_duration(plan.length), show_duration(plan.config.limits.msg_timeout));
     say(&format!("{}, {length}, seed {seed}. A message times out after {msg_timeout} here.", path.display()));
-    if args.chaos.check.is_some() {
-        nemesis.examiner().note_check();
-    }
     if args.chaos.wait {
         nemesis.examiner().note_wait();
     }
@@ -206,6 +203,9 @@ async fn exercise(
         never = watch => never,
     };
     let status = async { nemesis.examiner().terminate(program.as_ref()?).await }.await;
+    if program.is_some() {
+        nemesis.count_again().await;
+    }
     if done.was_opened() {
         nemesis.examiner().note_opened_log();
     }

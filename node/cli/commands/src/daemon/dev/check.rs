@@ -24,6 +24,7 @@ const OUTPUT_MAX: u64 = 64 << 20;
 pub(super) struct Check<'a> {
     line: &'a OsStr,
     timeout: Duration,
+    nemesis: &'a Nemesis,
     /// `CHAOS_PUBLISHED_FILE`.
     published: NamedTempFile,
     /// The topics of which that may lack messages.
@@ -34,10 +35,10 @@ pub(super) struct Check<'a> {
 
 impl<'a> Check<'a> {
     /// Call this once the program has stopped, and before the report is made.
-    pub(super) fn prepare(line: &'a OsStr, timeout: Duration, nemesis: &Nemesis) -> io::Result<Self> {
+    pub(super) fn prepare(line: &'a OsStr, timeout: Duration, nemesis: &'a Nemesis) -> io::Result<Self> {
         let published = NamedTempFile::with_suffix(".jsonl")?;
         let partial = nemesis.prepare_check(BufWriter::new(published.as_file()))?;
-        Ok(Self { line, timeout, published, partial, output: NamedTempFile::new()? })
+        Ok(Self { line, timeout, nemesis, published, partial, output: NamedTempFile::new()? })
     }
 
     /// Run the command, and add its verdict to the report.
@@ -55,17 +56,26 @@ impl<'a> Check<'a> {
         }
         let failure = self.failure(ports, interrupted).await?;
         let output = self.end_of_output()?;
-        let left = report.channels.values().map(|channel| channel.left).sum();
-        match failure {
-            Some(why) if left > 0 => {
-                let left = counted(left, "message");
-                let advice = format!(
-                    "It ran with {left} unfinished. If that is the cause, give the plan a longer settle"
-                );
-                report.fail("check", &format!("the check {why}{output}\n{advice}"));
-            }
-            Some(why) => report.fail("check", &format!("the check {why}{output}")),
-            None => report.notes.push(format!("the check passed{output}")),
+        let Some(why) = failure else {
+            report.notes.push(format!("the check passed{output}"));
+            return Ok(());
+        };
+
+        // A channel without a consumer has no work to miss.
+        let left = report.channels.values().filter(|it| it.finished > 0).map(|it| it.left).sum();
+        let advice = match left {
+            0 => String::new(),
+            _ => format!(
+                "\nIt ran with {} unfinished. If that is the cause, check only those with finished_by, or give the plan \
+                 a longer settle",
+                counted(left, "message")
+            ),
+        };
+        report.fail("check", &format!("the check {why}{output}{advice}"));
+
+        let histories = self.nemesis.histories_named_in(&output);
+        if !histories.is_empty() {
+            report.example.get_or_insert_default().push_str(&histories);
         }
         Ok(())
     }
