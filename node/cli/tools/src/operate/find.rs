@@ -232,7 +232,10 @@ fn place(state: &State) -> String {
     let since = |ms: &Option<u64>| ms.map(|ms| format!(" since {}", second(ms))).unwrap_or_default();
     let failed = |attempts: u16| format!(" after {}", counted(attempts.into(), "attempt"));
     match state {
-        State::Unreached => "not there yet: the topic is paused".to_owned(),
+        State::Unreached { due_ms } => {
+            let due = due_ms.map(|ms| format!("; scheduled for {}", second(ms))).unwrap_or_default();
+            format!("not there yet: the topic is paused{due}")
+        }
         State::Waiting { behind, attempts } => {
             let place = if *behind == 0 {
                 "as the oldest".to_owned()
