@@ -6,6 +6,7 @@
 use super::{
     comparison::{Comparison, pointer},
     date::Date,
+    deduplication,
     key::Key,
 };
 
@@ -99,10 +100,23 @@ fn literal(value: &str) -> String {
     )
 }
 
-/// What is doubtful about a value that ends with the key of messages.
-pub(super) fn of_key(value: &str) -> Option<String> {
-    (value.matches("json:/").count() > 1)
-        .then(|| format!("{value:?} names several keys: a policy can look at only one"))
+fn has_several_keys(value: &str) -> bool {
+    value.matches("json:/").count() > 1
+}
+
+/// What is doubtful about the `value` of a `policy` that ends with the key of messages.
+pub(super) fn of_key(policy: &str, value: &str) -> Option<String> {
+    has_several_keys(value).then(|| format!("{value:?} names several keys: {policy} looks at only one"))
+}
+
+/// What is doubtful about the value of `dedupe`.
+pub(super) fn of_dedupe(value: &str) -> Option<String> {
+    deduplication::parts(value).into_iter().any(has_several_keys).then(|| {
+        format!(
+            "{value:?} names several keys: give each a window of its own, as in \"both 1h by json:/a && 1h by json:/b\". A \
+             repeat then has all of them in common with an earlier message"
+        )
+    })
 }
 
 /// What is doubtful about the value of `priority`.

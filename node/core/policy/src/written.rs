@@ -35,9 +35,9 @@ impl Policy {
             "only" => comparison(value).ok()?.doubt,
             key if is_route(key) => When::Only(value.strip_prefix("only ")?.to_owned()).doubt(),
             "keep" => doubts::of_keep(value),
-            "priority" => doubts::of_direction(value).or_else(|| doubts::of_key(value)),
-            "order" | "fair" => doubts::of_key(value),
-            "dedupe" => super::deduplication::parts(value).into_iter().find_map(doubts::of_key),
+            "priority" => doubts::of_direction(value).or_else(|| doubts::of_key("priority", value)),
+            key @ ("order" | "fair") => doubts::of_key(key, value),
+            "dedupe" => doubts::of_dedupe(value),
             _ => None,
         }
     }
