@@ -192,6 +192,11 @@ impl Evidence {
             Self::RefusesTcp(tcp) => format!(
                 "{host} refuses TCP on port {tcp}, and does not respond on UDP port {udp}. If a node runs there, then {causes}."
             ),
+            // Clients are served in both families, but a node that is told nothing gossips over IPv4.
+            Self::AcceptsTcp(tcp) if host.is_ipv6() && !has_joined => format!(
+                "{host} accepts TCP on port {tcp}, but does not respond on UDP port {udp}. If that host has IPv4 too, start its \
+                 node with --gossip-address '[::]:{udp}'. Otherwise {causes}."
+            ),
             Self::AcceptsTcp(tcp) => format!(
                 "{host} accepts TCP on port {tcp}, but does not respond on UDP port {udp}. Probably {causes}."
             ),

@@ -42,7 +42,18 @@ pub async fn first_address(config: &Config, env: &Env) -> Choice {
     let mut known = Destinations { seeds: Vec::new(), members, own };
     let _ = timeout(SEEDS_WAIT, resolve_seeds(config, env, &mut known.seeds)).await;
     // Most hosts get their last address again, and the node then joins without closing a connection.
-    wanted.choose(&*env.net, &known).unwrap_or(wanted.take(own.unwrap_or(loopback), Basis::Placeholder))
+    let Some(chosen) = wanted.choose(&*env.net, &known) else {
+        return wanted.take(own.unwrap_or(loopback), Basis::Placeholder);
+    };
+    // That may well be meant, so it is no warning.
+    if let Some(named) = wanted.named.filter(|named| named.is_ipv4() != chosen.ip.is_ipv4()) {
+        let (ip, any) = (chosen.ip, if named.is_ipv4() { "0.0.0.0" } else { "[::]" });
+        let port = config.mesh.gossip_address.map_or(GOSSIP_PORT, |it| it.port());
+        tracing::info!(
+            "only clients are told {named}, and other nodes have to join {ip}: --gossip-address '{any}:{port}' changes that"
+        );
+    }
+    chosen
 }
 
 /// Add the seeds' addresses to `found`, until one of the preferred family has a route.
