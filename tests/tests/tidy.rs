@@ -342,6 +342,17 @@ fn only_the_environment_knows_the_operating_system() {
 }
 
 #[test]
+fn one_function_names_the_node_in_suggested_commands() {
+    let is_its_source = |path: &str| path.ends_with("client/http.rs") || path.ends_with("client/node.rs");
+    assert_none(
+        &mentions(&["node/cli/tools/"], &["--node {", "--node={", "\"--node\""], |path| {
+            is_its_source(path) || path.ends_with("tests.rs")
+        }),
+        "write the command without it, and print it as a remark, as an error, or through `advice::pastable`",
+    );
+}
+
+#[test]
 fn every_select_is_biased() {
     let mut findings = Vec::new();
     for (path, text) in tree::sources("") {

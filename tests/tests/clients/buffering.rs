@@ -228,7 +228,7 @@ fn a_buffer_full_of_dead_letters_says_so_beside_a_held_topic() {
 
     let publish = || sidecar.http().post("/pub?topic=t", "x");
     wait::until("it names the remedy", || publish().outcome().1.contains("bruit dead --buffer"));
-    doctor_says(&node, 5, "`bruit dead --buffer`, or raise --buffer-size; held: ");
+    doctor_says(&node, 5, "`bruit dead --buffer` on its host, or raise --buffer-size; held: ");
     assert!(asked(&sidecar, &["doctor"]).stderr.contains("bruit health empty"));
     said(&sidecar, &["dead", "purge", "--buffer", "t/upstream", "--yes"]);
     wait::until("there is room", || publish().status == 200);

@@ -238,7 +238,7 @@ fn order_and_dedupe_without_a_home_say_what_that_means() {
     hint(["t", "home=any"]);
     assert!(
         hint(["t/*", "order=all"])
-            .contains("no order, unless the topic has a home: bruit policy set 't' home=one")
+            .contains("no order, unless the topic has a home: bruit policy set --node ")
     );
     assert!(hint(["t", "dedupe=5m by body"]).contains("stored again, unless the topic has a home"));
     assert!(hint(["t", "home=yes"]).contains("write one to have a single node"));

@@ -91,7 +91,8 @@ fn silence_outlasts_restarts_until_it_is_dismissed() {
         wait_for_all(&mesh, "silent", 1);
     }
     doctor_says(&mesh[0], 5, "Its buffer last had 3 messages.");
-    doctor_says(&mesh[1], 5, &format!("If it is gone for good, run: bruit doctor --dismiss {id}"));
+    let command = format!("bruit doctor --node {} --dismiss {id}", mesh[1].http_address());
+    doctor_says(&mesh[1], 5, &format!("If it is gone for good, run: {command}"));
     health::wait_for(&mesh[1], "safe", &[]);
 
     mesh[2].terminate();

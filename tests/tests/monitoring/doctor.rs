@@ -166,7 +166,7 @@ fn a_node_that_was_stopped_is_missed_also_at_one_that_joins_later() {
             .stdout;
 
     let command = advice.split('`').nth(1).and_then(|it| it.strip_prefix("bruit ")).unwrap();
-    assert_eq!(asked(&late, &Vec::from_iter(command.split(' '))).code, Some(0));
+    assert_eq!(bruit(&Vec::from_iter(command.split(' '))).code, Some(0));
     doctor_says(&late, 0, "Nothing is wrong");
 }
 
@@ -198,7 +198,7 @@ fn a_loss_is_an_error_and_stays_over_a_restart_until_it_is_dismissed() {
     health::wait_for(&mesh[1], "safe", &["lost"]);
     wait_until_written(&mesh[0], "messages_lost");
     mesh[0].restart();
-    doctor_says(&mesh[0], 5, &format!("bruit doctor --dismiss {id}"));
+    doctor_says(&mesh[0], 5, &format!("bruit doctor --node {} --dismiss {id}", mesh[0].http_address()));
     wait_for_metric(&mesh[0], "accounted", 1);
 
     mesh[1].http().post_ok(&format!("/mesh/join?peer={}", mesh[0].gossip_address()), "");

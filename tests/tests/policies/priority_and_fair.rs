@@ -134,11 +134,14 @@ fn a_sorted_channel_still_filters_skips_and_bounds() {
 fn policies_that_exclude_each_other_are_refused_with_what_to_do() {
     let node = Node::start();
     with_policy(&node, "priority=by header:priority");
+    let unset = format!("first run bruit policy unset --node {} 't/c' priority", node.http_address());
     for (pattern, policy, says) in [
-        ("t/c", "fair=by body", "first run bruit policy unset 't/c' priority"),
+        ("t/c", "fair=by body", unset.as_str()),
         ("*/*", "order=all", "t/c has the policy priority"),
         ("t/d", "priority=5", "such as \"by header:priority\""),
         ("t/d", "priority=by json:/p desc", "always comes first"),
+        ("t/d", "fair=by json:/a && json:/b", "fair looks at only one"),
+        ("t", "dedupe=1h by json:/a && json:/b", "as in \"both 1h by json:/a && 1h by json:/b\""),
         ("t/d", "fair=tenant", "such as \"by json:/tenant\""),
     ] {
         let ended = asked(&node, &["policy", "set", pattern, policy]);

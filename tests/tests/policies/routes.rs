@@ -156,13 +156,14 @@ fn a_publish_that_would_be_copied_too_often_is_refused() {
 fn what_could_never_work_is_refused_with_what_to_write() {
     let node = Node::start();
     said(&node, &["channel", "create", "t", "c"]);
+    let deletion = format!("bruit channel delete --node {} t c", node.http_address());
     for (words, says) in [
         (&["route", "add", "shop.#", "audit"][..], "as in shop.*"),
         (&["route", "add", "t", "t"], "another topic"),
         (&["route", "add", "t/c", "u"], "its topic alone"),
         (&["route", "add", "t", "u", "--only", "header:key ~ order.#"], "write *"),
         (&["route", "add", "t", "u", "--only", "body = a", "--only", "body = b"], "each by itself"),
-        (&["policy", "set", "t", "store=off"], "bruit channel delete t c"),
+        (&["policy", "set", "t", "store=off"], deletion.as_str()),
         (&["policy", "set", "t/c", "dead-to=t"], "name another topic"),
         (&["policy", "set", "t/c", "dead-to=u/c"], "not the name of a topic"),
     ] {

@@ -39,7 +39,7 @@ use self::{
     runtime::{block_on, block_on_with_worker},
     settings::Persona,
     terminal::{
-        escapes,
+        advice, escapes,
         exit::{FAILED, Stop, USAGE},
     },
     tools::{publish, read, stat, tail, to_file, to_http, to_mesh},
@@ -256,7 +256,7 @@ fn report(mut error: anyhow::Error) -> ExitCode {
     if let Some(Stop(code)) = error.downcast_ref() {
         return *code;
     }
-    for line in format!("{error:#}").lines() {
+    for line in advice::pastable(&format!("{error:#}")).lines() {
         log::complain(line);
     }
     ExitCode::from(if error.is::<settings::SettingsError>() { USAGE } else { FAILED })
@@ -281,6 +281,7 @@ fn start(cli: Cli, asks: bool) -> anyhow::Result<ExitCode> {
     // A sidecar takes a list there.
     if asks && !matches!(cli.command, Command::Sidecar(_)) {
         node::read_variable()?;
+        advice::recognise(command_line);
     }
     run(cli.command)
 }

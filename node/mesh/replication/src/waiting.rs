@@ -72,7 +72,7 @@ impl Replication {
                     .to_owned()
             }
             _ if !self.mesh.members().has_settled() => {
-                ", or, only if all are gone for good, after bruit leave".to_owned()
+                ", or, only if all are gone for good, after `bruit leave` on its host".to_owned()
             }
             _ => String::new(),
         };

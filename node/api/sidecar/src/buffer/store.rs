@@ -267,7 +267,7 @@ impl fmt::Display for Refusal {
             Self::DiskFull => "the disk of this sidecar's buffer is full: free some space",
             // Clients of NSQ's protocol know a full queue by "quota" and "is full".
             Self::Full { has_dead_letters: true } => {
-                "quota of this sidecar's buffer is full, and its dead letters count: see `bruit dead --buffer`, or raise --buffer-size"
+                "quota of this sidecar's buffer is full, and its dead letters count: see `bruit dead --buffer` on its host, or raise --buffer-size"
             }
             Self::Full { has_dead_letters: false } => {
                 "quota of this sidecar's buffer is full: wait until it has forwarded, or raise --buffer-size"

@@ -147,6 +147,19 @@ impl Access {
         Some(token::find(Some(self.token_file.as_ref()?)))
     }
 
+    /// The words that give another command this access. A token from the environment is not among them.
+    pub(super) fn flags(&self) -> Vec<String> {
+        let Trust { authorities, shown, anyone } = &self.trust;
+        let (cert, key) = shown.clone().unzip();
+        let token = self.token_file.clone().map(|path| FlagFile { flag: "token-file", path });
+        let files = [token, authorities.clone(), cert, key].into_iter().flatten();
+        let files = files.flat_map(|file| [format!("--{}", file.flag), file.path.display().to_string()]);
+        let switches = [(self.tls, "--tls"), (*anyone, "--tls-insecure")];
+        files
+            .chain(switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag.to_owned()))
+            .collect()
+    }
+
     /// The same access with other TLS files.
     pub(crate) fn trusting(self, trust: Trust) -> Self {
         Self { trust, dialer: Arc::default(), ..self }

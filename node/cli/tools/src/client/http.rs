@@ -17,6 +17,7 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use super::{Access, Unusable};
+use crate::terminal::advice;
 
 /// Limits of a request to a node.
 pub const NODE_BOUNDS: Bounds =
@@ -154,14 +155,13 @@ impl Http {
         &self.server.endpoint
     }
 
-    /// The flag that leads another command to this node, with a space before it. Empty for the usual node.
-    pub(crate) fn node_flag(&self) -> String {
-        match self.address() {
-            _ if self.is_secure() => format!(" --node {}", self.server),
-            usual if usual.host() == "127.0.0.1" && usual.port() == HTTP_PORT => String::new(),
-            _ if self.server.token_rule == TokenRule::ClearText => format!(" --node {}", self.server),
-            address => format!(" --node {address}"),
-        }
+    /// Have the commands that bruit suggests go to this node, with the same access, unless another was asked before.
+    pub(crate) fn aim_advice(&self) {
+        advice::aim(|| {
+            let has_scheme = self.is_secure() || self.server.token_rule == TokenRule::ClearText;
+            let named = if has_scheme { self.server.to_string() } else { self.address().to_string() };
+            [vec!["--node".to_owned(), named], Access::chosen().flags()].concat()
+        });
     }
 
     /// Send `GET target`.
@@ -227,6 +227,9 @@ impl Http {
         mut request: Request<Bytes>,
         bounds: Bounds,
     ) -> anyhow::Result<Response<Bytes>> {
+        if self.role == "node" {
+            self.aim_advice();
+        }
         let what = match self.role {
             "node" => format!("{} {}", request.method(), request.uri().path()),
             // The path of a webhook is often its secret.

@@ -83,6 +83,10 @@ impl Introduction {
         self
     }
 
+    pub(crate) fn wants_headers(&self) -> bool {
+        self.fields.contains_key("headers")
+    }
+
     /// Connect to the node at `address`.
     ///
     /// # Errors
@@ -95,6 +99,10 @@ impl Introduction {
             .fields
             .extend(self.access.token_file.is_some().then(|| ("reauth".to_owned(), true.into())));
         let opened = Connection::open(self.access.dialer(), address, &introduction).await;
+        let elsewhere = match &opened {
+            Err(error) if error.is_connection_refused() => node::way_to_local_node(address).await,
+            _ => None,
+        };
         opened.inspect(|_| node::note_connected(address)).map_err(|error| {
             let text = error.to_string();
             let remedy = match error.kind() {
@@ -108,7 +116,7 @@ impl Introduction {
                     return Unusable::Token(format!("{text}. {flags}")).into();
                 }
                 ErrorKind::Unreachable if error.is_connection_refused() => {
-                    "is one running? start it with `bruit serve`"
+                    elsewhere.as_deref().unwrap_or("is one running? start it with `bruit serve`")
                 }
                 ErrorKind::NoTls if self.access.tls => "give it --tls-cert and --tls-key, or leave out --tls",
                 ErrorKind::NoTls => &format!(

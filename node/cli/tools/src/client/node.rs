@@ -5,6 +5,7 @@ use std::{
     env,
     net::{Ipv4Addr, SocketAddr},
     sync::OnceLock,
+    time::Duration,
 };
 
 use anyhow::{anyhow, bail};
@@ -13,17 +14,26 @@ use bruit_fetch::HttpServer;
 use bruit_wire::Endpoint;
 use clap::{ArgMatches, Args};
 use parking_lot::Mutex;
+use tokio::time::timeout;
 
 use super::{
-    TcpAddress,
+    Access, TcpAddress,
     http::{HTTP_PORT, Http},
 };
-use crate::text::plain;
+use crate::{
+    terminal::{
+        advice::{self, quoted},
+        table::printable,
+    },
+    text::plain,
+};
 
 /// Environment variable that names the node, unless the flag does.
 const VARIABLE: &str = "BRUIT_NODE";
 /// The port of a node for clients that speak NSQ's protocol, by default.
 const TCP_PORT: u16 = 4150;
+/// How long to wait for a response that only makes an error clearer.
+const GLANCE: Duration = Duration::from_secs(2);
 
 /// The node that the environment names, read once per process.
 static NAMED: OnceLock<HttpServer> = OnceLock::new();
@@ -53,7 +63,12 @@ impl NodeArgs {
     /// The HTTP side of the node.
     pub(crate) fn http(&self) -> Http {
         let usual = || HttpServer::plain(local(HTTP_PORT));
-        Http::new(self.named().cloned().unwrap_or_else(usual))
+        let http = Http::new(self.named().cloned().unwrap_or_else(usual));
+        // The next command gets there without a flag.
+        if NAMED.get().is_none() && !http.is_secure() && *http.address() == local(HTTP_PORT) {
+            advice::aim(|| Access::chosen().flags());
+        }
+        http
     }
 
     /// Where the node accepts clients that speak NSQ's protocol. A node that was named is asked for the port.
@@ -93,6 +108,19 @@ impl Http {
         UNCHECKED.lock().extend(info["node_id"].as_str().map(|id| (address.to_string(), id.to_owned())));
         Ok(TcpAddress { endpoint: address, token_rule: server.token_rule })
     }
+}
+
+/// What to do if the usual `address` for clients has refused, although a node responds at the usual one for HTTP.
+pub(super) async fn way_to_local_node(address: &Endpoint) -> Option<String> {
+    if *address != local(TCP_PORT) {
+        return None;
+    }
+    let http = Http::new(HttpServer::plain(local(HTTP_PORT)));
+    let members = timeout(GLANCE, http.json("/mesh/members")).await.ok()?.ok()?;
+    let own = members["members"].as_array()?.iter().find(|member| member["self"] == true)?;
+    // A host name comes before the address.
+    let host = printable(own["broadcast_addresses"].as_array()?.last()?.as_str()?);
+    Some(format!("the node on this host takes clients elsewhere, so add --node {}", quoted(&host)))
 }
 
 /// The id of the node whose mesh has yet to be found at `address`. If its ports are forwarded, another one may be there.

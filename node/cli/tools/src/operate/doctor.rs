@@ -23,6 +23,7 @@ use crate::{
         node::NodeArgs,
     },
     terminal::{
+        advice::{pastable, quoted},
         exit::{IN_PART, NOT_FOUND, UNHEALTHY, stop},
         table::{self, Output, Table, printable},
     },
@@ -87,8 +88,8 @@ pub async fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
             all["notes"] = json!(Vec::from_iter(node_notes(&mesh)));
             table::print(&format!("{:#}\n", if args.verbose { &all } else { &document["findings"] }))?
         }
-        _ if args.verbose => table::print(&format!("{}\n{}", checklist(&mesh), diagnosis(&mesh)))?,
-        Output::Table | Output::Wide => table::print(&diagnosis(&mesh))?,
+        _ if args.verbose => table::print(&pastable(&format!("{}\n{}", checklist(&mesh), diagnosis(&mesh))))?,
+        Output::Table | Output::Wide => table::print(&pastable(&diagnosis(&mesh)))?,
     };
     if document["who"]["team"] == true {
         remark!("bruit: this covers the queues that the token manages; the whole mesh needs the scope read");
@@ -122,7 +123,7 @@ pub async fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
     loop {
         let mesh = parse(&http.json(OVERVIEW).await?)?;
-        members::repaint(&screen(&mesh))?;
+        members::repaint(&pastable(&screen(&mesh)))?;
         if !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
             return Ok(ExitCode::SUCCESS);
         }
@@ -155,7 +156,7 @@ fn sentence(mark: char, finding: &Finding) -> String {
     if let Some(id) = finding.at.last().filter(|_| finding.dismissible) {
         let when =
             if finding.condition == "buffers" { "If it is gone for good," } else { "This stays until you" };
-        text += &format!("  {when} run: bruit doctor --dismiss {}\n", printable(id));
+        text += &format!("  {when} run: bruit doctor --dismiss {}\n", quoted(&printable(id)));
     }
     text
 }

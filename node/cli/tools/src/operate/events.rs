@@ -12,7 +12,7 @@ use jiff::{Timestamp, tz::TimeZone};
 use crate::{
     client::{http, show::ShowArgs},
     system::wall_ms,
-    terminal::{exit::exit_code, table::printable},
+    terminal::{advice::pastable, exit::exit_code, table::printable},
 };
 
 /// Arguments of `bruit events`.
@@ -56,7 +56,7 @@ pub async fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
     let found: Events = http::read(&document, "lists its events")?;
     args.show.print(&document, |wide| match &found.events[..] {
         [] => "no events\n".to_owned(),
-        events => events.iter().map(|event| line(event, wide)).collect(),
+        events => pastable(&String::from_iter(events.iter().map(|event| line(event, wide)))),
     })?;
     if found.more && args.count.is_none() {
         remark!("bruit: these are the newest {count} events; -n or --until shows older ones");

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     client::{http::Http, node::NodeArgs},
     terminal::{
+        advice::pastable,
         exit::{UNHEALTHY, USAGE, stop},
         table,
     },
@@ -73,7 +74,7 @@ pub async fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
         return table::print("ok\n").map(|()| ExitCode::SUCCESS);
     }
     for reason in reasons {
-        table::print(&format!("{}\n", table::printable(&reason.message)))?;
+        table::print(&format!("{}\n", pastable(&table::printable(&reason.message))))?;
     }
     Ok(ExitCode::from(UNHEALTHY))
 }

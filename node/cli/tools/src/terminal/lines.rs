@@ -7,9 +7,11 @@ use std::{fmt, io::Write};
 
 use bruit_log::escape_directions;
 
-/// Write a remark, which may quote what others have chosen.
+use super::advice::pastable;
+
+/// Write a remark, which may quote what others have chosen, or suggest a command.
 pub fn write(output: &mut dyn Write, text: fmt::Arguments<'_>) {
-    drop(output.write_all(escape_directions(&text.to_string()).as_bytes()));
+    drop(output.write_all(escape_directions(&pastable(&text.to_string())).as_bytes()));
 }
 
 /// Like `println!`.

@@ -3,6 +3,7 @@
 #[macro_use]
 pub mod lines;
 
+pub mod advice;
 pub(crate) mod consent;
 pub mod escapes;
 pub mod exit;

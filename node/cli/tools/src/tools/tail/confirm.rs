@@ -17,14 +17,14 @@ use crate::{
 /// # Errors
 /// As [`consent::obtain`].
 pub(super) async fn ask(http: &Http, args: &TailArgs, channel: &ChannelName) -> anyhow::Result<()> {
-    let (mut stakes, node) = (Vec::new(), http.node_flag());
+    let mut stakes = Vec::new();
     for topic in args.topics() {
         match queues::document_of(http, topic).await {
             Ok(Some(document)) => {
                 let queues = Queues::read(&document)?;
                 if !queues.knows_channel(topic.as_str(), channel.as_str()) {
                     let similar = queues.similar_channels(topic.as_str(), channel.as_str());
-                    let removal = format!("channel delete {topic}/{channel}{node}");
+                    let removal = format!("channel delete {topic}/{channel}");
                     announce_creation(topic, channel, &similar, &removal);
                 }
                 stakes.extend(stakes_of(queues, topic, channel));
@@ -32,7 +32,7 @@ pub(super) async fn ask(http: &Http, args: &TailArgs, channel: &ChannelName) -> 
             // It may be a typing error, and it may be a topic that this command creates.
             Ok(None) => {
                 drop(queues::known::<()>(http, &QueueName::new(topic, None), None).await);
-                announce_creation(topic, channel, "", &format!("topic delete {topic}{node}"));
+                announce_creation(topic, channel, "", &format!("topic delete {topic}"));
             }
             // An nsqd cannot answer this, and is consumed from without a question.
             Err(_) => {}
