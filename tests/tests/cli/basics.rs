@@ -126,7 +126,7 @@ fn pub_says_how_far_it_came_when_a_line_is_too_long() {
 }
 
 #[test]
-fn pub_says_where_to_go_on_when_the_node_goes() {
+fn pub_says_where_to_go_on_when_it_is_stopped_without_a_node() {
     let mut node = Node::start();
     let address = node.tcp_address().to_string();
     let lines: String = (0..2000).map(|i| format!("line {i}\n")).collect();
@@ -137,8 +137,9 @@ fn pub_says_where_to_go_on_when_the_node_goes() {
         node.topic_stats("t").is_some_and(|stats| stats["message_count"].as_u64() > Some(100))
     });
     node.kill();
+    publishing.signal("TERM");
     let ended = publishing.end();
-    assert_eq!(ended.code, Some(1), "{ended:?}");
+    assert_eq!(ended.code, Some(143), "{ended:?}");
     let skip: Vec<&str> = ended.stderr.split("--skip ").skip(1).collect();
     let skip = skip.first().and_then(|text| text.split(|c: char| !c.is_ascii_digit()).next());
     let skip = skip.unwrap_or_else(|| panic!("it is not said where to go on: {ended:?}"));
@@ -231,9 +232,9 @@ fn tail_says_how_to_remove_a_mistyped_channel_unless_it_is_ephemeral() {
     };
     let said = tail("calls", "bilng");
     assert!(said.contains("calls/bilng; did you mean billing?"), "{said}");
-    assert!(said.ends_with(&format!("bruit channel delete calls/bilng --node {named}\n")), "{said}");
+    assert!(said.ends_with(&format!("bruit channel delete --node {named} calls/bilng\n")), "{said}");
     assert_eq!(tail("calls", "bilng#ephemeral"), "");
-    assert!(tail("cals", "billing").ends_with(&format!("bruit topic delete cals --node {named}\n")));
+    assert!(tail("cals", "billing").ends_with(&format!("bruit topic delete --node {named} cals\n")));
 }
 
 #[test]

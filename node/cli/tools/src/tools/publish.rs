@@ -1,58 +1,65 @@
 //! `bruit pub`: publish messages or lines, and keep track of which ones are acknowledged.
 
+mod destination;
 mod input;
+mod outage;
 mod scheduled;
 
 use std::{
-    collections::VecDeque,
     ffi::OsString,
+    future::poll_fn,
     io::{self, Write},
     num::NonZeroUsize,
     path::PathBuf,
     pin::pin,
     process::ExitCode,
+    task::Poll,
     time::Duration,
 };
 
-use anyhow::{Context, anyhow, bail};
-use bruit_client::connection::{Connection, Reply};
+use anyhow::{Context, anyhow};
 use bruit_wire::{
     TopicName,
     nsq::{self, Content, HeaderBlock},
     parse_duration,
-    refusal::{Code, Refusal},
+    refusal::Code,
 };
 use clap::Args;
 use encoding_rs::UTF_8;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::{select, sync::mpsc, time::Instant};
 
-use self::input::Input;
+use self::{
+    destination::{Acknowledged, Batch, Destination},
+    input::Input,
+};
 use super::lines::{Chunk, Format, TooLong};
-use crate::client::{
-    self, Introduction, Options, Renewal, TcpAddress, headers::header_block, node::NodeArgs,
+use crate::{
+    client::{
+        self, Introduction, Options, Renewal, TcpAddress,
+        headers::header_block,
+        http::Http,
+        node::{self, NodeArgs},
+    },
+    system::StopSignals,
+    terminal::advice::pastable,
 };
 
-/// Most unacknowledged messages in flight.
-const WINDOW: usize = 4096;
 /// Largest content of one MPUB, bytes: well below the 5 MiB that a node accepts by default.
 const BATCH_SIZE: usize = 1 << 20;
-/// No further commands are created while this many bytes are unsent.
-const UNSENT_MAX: usize = 1 << 20;
 /// Furthest that `--rate` may fall behind and still catch up at once.
 const CATCH_UP: Duration = Duration::from_millis(100);
 /// After how long without a response the user is told, and what.
 const NOTICEABLE: Duration = Duration::from_secs(3);
 const WAITING: &str = "the node makes publishes wait; bruit doctor says why";
-/// Exit code after SIGINT, by the shell's rule.
-const INTERRUPTED: u8 = 130;
 
 /// Arguments of `bruit pub`.
 #[derive(Debug, Args)]
 #[command(after_help = "bruit pub orders hello          one message\n\
     bruit pub orders < lines.txt    each line is a message; empty lines are skipped\n\n\
     The number of acknowledged messages is printed at the end. If some were not acknowledged, the exit code is \
-    1 and the error names the first line of them, so that --skip can continue from there.")]
+    1 and the error names the first line of them, so that --skip can continue from there. SIGINT and SIGTERM \
+    name it too, and end with 130 and 143. If the node goes away, as in a restart, the command waits for up to 60 s.")]
 pub struct PublishArgs {
     /// The topic; created if missing
     #[arg(required_unless_present = "named_topic")]
@@ -92,7 +99,8 @@ pub struct PublishArgs {
     delimiter: Option<u8>,
     #[command(flatten)]
     node: NodeArgs,
-    /// A node or an nsqd to publish to, by its port for clients; tcp:// before it lets the token go there unencrypted
+    /// A node or an nsqd to publish to, by its port for clients; tcp:// before it lets the token go there unencrypted. If
+    /// repeated, each gets every message
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -100,7 +108,7 @@ pub struct PublishArgs {
         hide_short_help = true,
         conflicts_with = "node"
     )]
-    nsqd_tcp_address: Option<TcpAddress>,
+    nsqd_tcp_address: Vec<TcpAddress>,
     /// An option of NSQ's client library, such as snappy,true or auth_secret,SECRET
     #[arg(long, value_name = "OPTION,VALUE", hide_short_help = true)]
     producer_opt: Vec<String>,
@@ -138,7 +146,7 @@ pub async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         return scheduled::publish(args, topic, due_ms, input).await;
     }
     let options = Options::of_producer(&args.producer_opt)?;
-    let is_https = args.nsqd_tcp_address.is_none() && args.node.http().is_secure();
+    let is_https = args.nsqd_tcp_address.is_empty() && args.node.http().is_secure();
     let mut introduction = Introduction::new(concat!("bruit-pub/", env!("CARGO_PKG_VERSION")))
         .following_https(is_https)
         .with(&options)?;
@@ -146,23 +154,19 @@ pub async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
     if !args.headers.is_empty() {
         introduction = introduction.with_headers();
     }
-    let address = match &args.nsqd_tcp_address {
-        Some(address) => address.clone(),
-        None => args.node.tcp_address().await?,
-    };
-    let client = introduction.connect(&address).await.map_err(|error| name_permission(error, topic))?;
-    if !args.headers.is_empty() && !client.has_headers {
-        bail!(
-            "the node at {address} is an nsqd, and would lose the headers: name a node of bruit, or leave out -H"
-        );
+    let mut destinations = Vec::new();
+    for address in args.addresses().await? {
+        let opened = Destination::open(&address, &introduction, args.skip).await;
+        destinations.push(opened.map_err(|error| name_permission(error, topic))?);
     }
+    let mut signals = StopSignals::listen()?;
     let (name, size, chunks) = (input.name.clone(), input.size, input.read(args.format()));
 
     let defer_ms = args.defer.map_or(0, bruit_broker::millis);
     let mut publisher = Publisher {
-        client,
+        destinations,
         topic: topic.clone(),
-        headers,
+        headers: introduction.wants_headers().then_some(headers),
         // The protocol has no command that defers several messages.
         batch: if defer_ms > 0 { 1 } else { args.batch.get() },
         defer_ms,
@@ -170,24 +174,21 @@ pub async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         chunk: Chunk::default(),
         source: name,
         failure: None,
-        sent: VecDeque::new(),
-        in_flight: 0,
-        acknowledged: 0,
-        through: args.skip,
         bar: progress_bar(size),
     };
     let outcome = select! {
         biased;
-        interrupted = tokio::signal::ctrl_c() => interrupted.map(|()| INTERRUPTED).map_err(anyhow::Error::from),
+        code = signals.next() => Ok(code as u8),
         outcome = publisher.run(chunks, introduction.renewal()) => outcome.map(|()| 0).map_err(|error| name_permission(error, topic)),
     };
     publisher.bar.finish_and_clear();
+    let count = publisher.acknowledged().messages;
     // Whether anybody reads the count must not affect the exit code: a script would publish all of it again.
-    let _ = writeln!(io::stdout(), "{} acknowledged", publisher.acknowledged);
+    let _ = writeln!(io::stdout(), "{count} acknowledged");
     publisher.tell_changes();
     match outcome {
         Ok(0) => {
-            if let Some(source) = publisher.source.filter(|_| publisher.acknowledged == 0) {
+            if let Some(source) = publisher.source.filter(|_| count == 0) {
                 let after = if args.skip > 0 { format!(" after line {}", args.skip) } else { String::new() };
                 remark!("bruit: nothing was published: {source} has no line with text in it{after}");
             }
@@ -202,8 +203,7 @@ pub async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// If the node has refused the token, add the permission that is needed. NSQ's errors do not name it.
-fn name_permission(error: impl Into<anyhow::Error>, topic: &TopicName) -> anyhow::Error {
-    let error: anyhow::Error = error.into();
+fn name_permission(error: anyhow::Error, topic: &TopicName) -> anyhow::Error {
     let text = format!("{error:#}");
     let why = match client::code_in(&text) {
         Some(Code::Unauthorized) => "is unknown, or lacks",
@@ -214,6 +214,23 @@ fn name_permission(error: impl Into<anyhow::Error>, topic: &TopicName) -> anyhow
 }
 
 impl PublishArgs {
+    /// Where to publish. An address that is named twice counts once, as with `to_nsq`.
+    async fn addresses(&self) -> anyhow::Result<Vec<TcpAddress>> {
+        let Some(first) = self.nsqd_tcp_address.first() else {
+            return Ok(vec![self.node.tcp_address().await?]);
+        };
+        if let Some(server) = node::beside(first) {
+            Http::new(server).aim_advice();
+        }
+        let mut addresses: Vec<TcpAddress> = Vec::new();
+        for address in &self.nsqd_tcp_address {
+            if addresses.iter().all(|known| known.endpoint != address.endpoint) {
+                addresses.push(address.clone());
+            }
+        }
+        Ok(addresses)
+    }
+
     fn format(&self) -> Format {
         Format {
             delimiter: self.delimiter.unwrap_or(b'\n'),
@@ -237,9 +254,10 @@ fn progress_bar(size: Option<u64>) -> ProgressBar {
 }
 
 struct Publisher {
-    client: Connection,
+    /// Each gets every message.
+    destinations: Vec<Destination>,
     topic: TopicName,
-    headers: HeaderBlock,
+    headers: Option<HeaderBlock>,
     batch: usize,
     defer_ms: u64,
     pace: Option<Pace>,
@@ -249,21 +267,7 @@ struct Publisher {
     source: Option<String>,
     /// Why the lines cannot be read to their end.
     failure: Option<io::Error>,
-    /// Unanswered commands, oldest first.
-    sent: VecDeque<Sent>,
-    /// Messages in `sent`.
-    in_flight: usize,
-    acknowledged: u64,
-    /// Every line up to this one is acknowledged, empty, or skipped.
-    through: u64,
     bar: ProgressBar,
-}
-
-struct Sent {
-    messages: usize,
-    size: usize,
-    /// The last line in the command.
-    through: u64,
 }
 
 impl Publisher {
@@ -276,15 +280,17 @@ impl Publisher {
         let mut ended = false;
         loop {
             self.take_answers()?;
-            if ended && self.chunk.is_empty() && self.sent.is_empty() {
+            if ended && self.chunk.is_empty() && !self.is_waiting() {
                 return self.end();
             }
             let due = self.send();
-            let mut due = pin!(tokio::time::sleep_until(due.unwrap_or_else(Instant::now)));
-            let (wants_lines, is_paced) = (!ended && self.chunk.is_empty(), !self.chunk.is_empty());
+            let wants_lines = !ended && self.chunk.is_empty();
+            let is_watched = self.is_waiting() && !self.bar.is_hidden();
             select! {
                 biased;
-                token = renewal.next() => self.client.renew_token(token),
+                token = renewal.next() => {
+                    self.destinations.iter_mut().for_each(|it| it.renew_token(token.clone()));
+                }
                 chunk = chunks.recv(), if wants_lines => match chunk {
                     Some(Ok(mut chunk)) => {
                         chunk.follow(&self.chunk);
@@ -293,20 +299,29 @@ impl Publisher {
                     Some(Err(error)) => (self.failure, ended) = (Some(error), true),
                     None => ended = true,
                 },
-                () = &mut due, if is_paced && self.has_room() && self.pace.is_some() => {}
-                moved = self.client.progress() => moved?,
-                () = tokio::time::sleep(NOTICEABLE), if !self.sent.is_empty() && !self.bar.is_hidden() => {
-                    self.bar.set_message(format!("{} acknowledged; {WAITING}", self.acknowledged));
+                () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+                moved = progress(&mut self.destinations) => moved?,
+                () = tokio::time::sleep(NOTICEABLE), if is_watched => {
+                    self.bar.set_message(format!("{} acknowledged; {}", self.acknowledged().messages, pastable(WAITING)));
                 }
             }
         }
+    }
+
+    fn is_waiting(&self) -> bool {
+        !self.destinations.iter().all(Destination::is_done)
+    }
+
+    /// What all destinations have acknowledged.
+    fn acknowledged(&self) -> Acknowledged {
+        self.destinations.iter().map(|it| it.acknowledged).min().unwrap_or_default()
     }
 
     /// End when everything that could be read is acknowledged.
     fn end(&mut self) -> anyhow::Result<()> {
         let Some(failure) = self.failure.take() else { return Ok(()) };
         if let Some(TooLong { line }) = failure.get_ref().and_then(|error| error.downcast_ref()) {
-            self.through = *line;
+            self.destinations.iter_mut().for_each(|it| it.acknowledged.through = *line);
         }
         Err(failure).context("cannot read on")
     }
@@ -346,54 +361,24 @@ impl Publisher {
     }
 
     fn take_answers(&mut self) -> anyhow::Result<()> {
-        while let Some(reply) = self.client.take()? {
-            let oldest = self.sent.pop_front();
-            match (reply, oldest) {
-                (Reply::Ok, Some(sent)) => {
-                    self.in_flight -= sent.messages;
-                    self.acknowledged += sent.messages as u64;
-                    self.through = sent.through;
-                    self.bar.inc(sent.size as u64);
-                    self.bar.set_message(format!("{} acknowledged", self.acknowledged));
-                }
-                (Reply::Error(text), Some(sent)) => {
-                    let unit = if self.source.is_some() { "line" } else { "message" };
-                    let is_its_fault = text.starts_with("E_BAD_MESSAGE") || text.starts_with("E_BAD_BODY");
-                    if sent.messages > 1 {
-                        let hint = if is_its_fault { "; --batch 1 shows which" } else { "" };
-                        return Err(anyhow!(
-                            "the node refuses a {unit} up to {unit} {}: {text}{hint}",
-                            sent.through
-                        ));
-                    }
-                    if is_its_fault {
-                        // The node would refuse it again.
-                        self.through = sent.through;
-                    }
-                    let is_too_late = Refusal::of_frame(&text).code == Code::DelayTooLong;
-                    let hint = if is_too_late {
-                        "; that is in ms, and the node's --max-defer-timeout raises it. --at reaches further"
-                    } else {
-                        ""
-                    };
-                    return Err(anyhow!("the node refuses {unit} {}: {text}{hint}", sent.through));
-                }
-                (Reply::Error(text), None) => return Err(anyhow!("the node reports {text}")),
-                (other, _) => return Err(anyhow!("the node responds to a publish with {other:?}")),
-            }
+        let unit = if self.source.is_some() { "line" } else { "message" };
+        let (before, are_several) = (self.acknowledged(), self.destinations.len() > 1);
+        self.destinations.iter_mut().try_for_each(|it| it.take_answers(unit, are_several))?;
+        let after = self.acknowledged();
+        if after != before {
+            self.bar.set_position(after.size);
+            self.bar.set_message(format!("{} acknowledged", after.messages));
         }
         Ok(())
-    }
-
-    fn has_room(&self) -> bool {
-        self.in_flight < WINDOW && self.client.unsent() < UNSENT_MAX
     }
 
     /// Put as many lines into commands as may be in flight. If the pace is the limit, return when it allows the
     /// next line.
     fn send(&mut self) -> Option<Instant> {
-        while !self.chunk.is_empty() && self.has_room() {
-            let mut count = self.batch.min(WINDOW - self.in_flight);
+        while !self.chunk.is_empty()
+            && let Some(room @ 1..) = self.destinations.iter().map(Destination::room).min()
+        {
+            let mut count = self.batch.min(room);
             if let Some(pace) = &mut self.pace {
                 let now = Instant::now();
                 count = count.min(pace.allows(now));
@@ -401,30 +386,30 @@ impl Publisher {
                     return Some(pace.next);
                 }
             }
-            let (messages, size) = self.put(count);
+            let batch = self.take_batch(count);
             if let Some(pace) = &mut self.pace {
-                pace.spend(messages);
+                pace.spend(batch.messages);
             }
-            self.in_flight += messages;
-            self.sent.push_back(Sent { messages, size, through: self.chunk.remove(messages) });
+            self.destinations.iter_mut().for_each(|it| it.send(batch.clone()));
         }
         None
     }
 
-    /// Put at most `count` lines into one command, and return their number and their bytes.
-    fn put(&mut self, count: usize) -> (usize, usize) {
-        let headers = self.headers.headers();
+    /// Put at most `count` lines into one command.
+    fn take_batch(&mut self, count: usize) -> Batch {
+        let headers = self.headers.as_ref().map(HeaderBlock::headers);
         // Each message repeats the headers.
-        let count = count.min(BATCH_SIZE / headers.as_bytes().len().max(1));
+        let count = count.min(BATCH_SIZE / headers.map_or(0, |it| it.as_bytes().len()).max(1));
         let bodies = self.chunk.peek(count, BATCH_SIZE);
-        let sent = (bodies.len(), bodies.clone().map(|body| body.len() + 1).sum());
-        if self.client.has_headers {
+        let (messages, size) = (bodies.len(), bodies.clone().map(|body| body.len() + 1).sum());
+        let mut command = Vec::with_capacity(size + 4 * messages);
+        if let Some(headers) = headers {
             let published = Vec::from_iter(bodies.map(|body| Content { headers, body }.to_published()));
-            put_command(self.client.out(), &self.topic, self.defer_ms, published.iter().map(Vec::as_slice));
+            put_command(&mut command, &self.topic, self.defer_ms, published.iter().map(Vec::as_slice));
         } else {
-            put_command(self.client.out(), &self.topic, self.defer_ms, bodies);
+            put_command(&mut command, &self.topic, self.defer_ms, bodies);
         }
-        sent
+        Batch { command: command.into(), messages, size, through: self.chunk.remove(messages) }
     }
 
     /// After `separator`, say which line to continue from. Arguments are few enough to be given again.
@@ -433,12 +418,24 @@ impl Publisher {
             return String::new();
         }
         format!(
-            "{separator}line {} is the first that was not acknowledged: go on with --skip {} (lines after it that were on \
-             their way may have been stored, and would be twice)",
-            self.through + 1,
-            self.through
+            "{separator}line {} (lines after it that were on their way may have been stored, and would be twice)",
+            first_unacknowledged(self.acknowledged().through)
         )
     }
+}
+
+/// Name the message behind the one that is acknowledged last, and how to continue with it.
+fn first_unacknowledged(through: u64) -> String {
+    format!("{} is the first that was not acknowledged: go on with --skip {through}", through + 1)
+}
+
+/// Wait until any of the destinations has made progress.
+async fn progress(destinations: &mut [Destination]) -> anyhow::Result<()> {
+    poll_fn(|cx| {
+        let mut polled = destinations.iter_mut().map(|it| pin!(it.progress()).poll(cx));
+        polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+    })
+    .await
 }
 
 /// Append the command that publishes `bodies`.

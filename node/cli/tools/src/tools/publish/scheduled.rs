@@ -9,12 +9,19 @@ use bruit_wire::{TopicName, nsq::HeaderBlock, refusal::Code};
 use bytes::Bytes;
 use http::Request;
 use jiff::tz::TimeZone;
-use tokio::time::Instant;
+use tokio::{
+    select,
+    time::{Instant, sleep},
+};
 
-use super::{PublishArgs, WAITING, input::Input};
+use super::{
+    PublishArgs, WAITING, first_unacknowledged,
+    input::Input,
+    outage::{Outage, PAUSE},
+};
 use crate::{
     client::{headers::header_block, http::Http},
-    system::wall_ms,
+    system::{StopSignals, wall_ms},
     terminal::table::{local_time, printable},
 };
 
@@ -39,32 +46,60 @@ pub(super) async fn publish(
     let (http, headers) = (args.node.http(), header_block(&args.headers)?);
     let target = format!("/publish?topic={}&at={due_ms}", escaped(topic.as_str()));
 
+    let mut signals = StopSignals::listen()?;
     let (mut chunks, mut through, mut count) = (input.read(args.format()), args.skip, 0_u64);
-    let go_on = |through| {
-        format!("{} is the first that was not acknowledged: go on with --skip {through}", through + 1)
-    };
-    while let Some(chunk) = chunks.recv().await {
-        let mut chunk = chunk.with_context(|| format!("line {}", go_on(through)))?;
-        while !chunk.is_empty() {
-            let body = Bytes::copy_from_slice(chunk.peek(1, usize::MAX).next().unwrap_or_default());
-            let id = send(&http, &target, &headers, body)
-                .await
-                .with_context(|| format!("message {}", go_on(through)))?;
-            say!("{id}");
-            (through, count) = (chunk.remove(1), count + 1);
+    let publish_all = async {
+        while let Some(chunk) = chunks.recv().await {
+            let mut chunk = chunk.with_context(|| format!("line {}", first_unacknowledged(through)))?;
+            while !chunk.is_empty() {
+                let body = Bytes::copy_from_slice(chunk.peek(1, usize::MAX).next().unwrap_or_default());
+                let id = send(&http, &target, &headers, body, count > 0)
+                    .await
+                    .with_context(|| format!("message {}", first_unacknowledged(through)))?;
+                say!("{id}");
+                (through, count) = (chunk.remove(1), count + 1);
+            }
         }
+        anyhow::Ok(())
+    };
+    let interrupted = select! {
+        biased;
+        code = signals.next() => Some(code as u8),
+        outcome = publish_all => outcome.map(|()| None)?,
+    };
+    if let Some(code) = interrupted {
+        remark!("bruit: interrupted; message {}", first_unacknowledged(through));
+        return Ok(ExitCode::from(code));
     }
     remark!("{count} acknowledged, due at {}", local_time(due_ms));
     Ok(ExitCode::SUCCESS)
 }
 
-/// Publish one message, and return its id.
-async fn send(http: &Http, target: &str, headers: &HeaderBlock, body: Bytes) -> anyhow::Result<String> {
+/// Publish one message, and return its id. A node that `has_responded` before may be starting again, and is waited for.
+async fn send(
+    http: &Http,
+    target: &str,
+    headers: &HeaderBlock,
+    body: Bytes,
+    has_responded: bool,
+) -> anyhow::Result<String> {
+    let mut outage = Outage::default();
     let answer = loop {
         let mut request = Request::post(target).body(body.clone())?;
         message_headers::to_http(headers.headers(), request.headers_mut());
         let began = Instant::now();
-        let answer = http.send(request).await?;
+        let outcome = http.send(request).await.and_then(|answer| match answer.code {
+            Some(Code::Leaving) => Err(answer.refusal()),
+            _ => Ok(answer),
+        });
+        let answer = match outcome {
+            Err(error) if has_responded => {
+                outage.note(error)?;
+                sleep(PAUSE).await;
+                continue;
+            }
+            outcome => outcome?,
+        };
         // A node that refuses does so at once. One that waits for a replica has only run out of time for this request.
         if answer.code != Some(Code::TooFewNodes) || began.elapsed() < WAITED {
             break answer.json()?;

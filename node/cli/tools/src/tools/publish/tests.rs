@@ -69,7 +69,7 @@ async fn arguments_are_messages_as_they_are() {
 }
 
 #[tokio::test]
-async fn a_lost_connection_names_the_line_to_go_on_from() {
+async fn a_node_that_stays_away_ends_it_with_the_line_to_go_on_from() {
     let node = FakeNode::start().await;
     let file = file("a\n\nb\nc\nd\n");
     let args = args(&node, &file, &["--batch=1", "--skip=1"]);
@@ -79,12 +79,38 @@ async fn a_lost_connection_names_the_line_to_go_on_from() {
         stream.read_exact(&mut received).await.unwrap();
         assert!(received.starts_with(b"PUB t\n\0\0\0\x01b"), "line 1 is skipped");
         stream.write_all(&OK_FRAME).await.unwrap();
+        drop(stream);
+        // The next connection shows that the answer was read.
+        let stream = node.accept().await;
+        drop((node, stream));
+        tokio::time::pause();
     };
     let (outcome, ()) = tokio::join!(run(&args), served);
     let error = outcome.unwrap_err().to_string();
-    assert!(error.contains("is lost: the node closed it"), "{error}");
+    assert!(error.starts_with("gave up after 60 s: "), "{error}");
     assert!(error.contains("line 4 is the first that was not acknowledged"), "{error}");
     assert!(error.contains("--skip 3"), "{error}");
+}
+
+#[tokio::test]
+async fn only_what_has_no_answer_is_sent_again_after_a_stop_or_a_lost_connection() {
+    let node = FakeNode::start().await;
+    let file = file("a\nb\nc\n");
+    let args = args(&node, &file, &["--batch=1"]);
+    let served = async {
+        let mut exiting = Vec::new();
+        nsq::put_frame(&mut exiting, nsq::FrameType::Error, b"E_PUB_FAILED PUB failed exiting");
+        for (lines, last) in [("abc", &exiting[..]), ("bc", b""), ("c", b"")] {
+            let mut stream = node.accept().await;
+            let expected = String::from_iter(lines.chars().map(|line| format!("PUB t\n\0\0\0\x01{line}")));
+            let mut received = vec![0; expected.len()];
+            stream.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, expected.as_bytes());
+            stream.write_all(&[&OK_FRAME[..], last].concat()).await.unwrap();
+        }
+    };
+    let (code, ()) = tokio::join!(run(&args), served);
+    assert_eq!(code.unwrap(), ExitCode::SUCCESS);
 }
 
 #[tokio::test]
