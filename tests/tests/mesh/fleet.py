@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 import sys
@@ -256,6 +257,28 @@ class Obstacles(Hosts):
         self.doctor_says(stranger, "Probably the two have different secrets or cluster names")
         self.doctor_says(hub, "Note: hub gets packets from 10.0.0.2 with another secret")
 
+    def test_a_first_node_that_gossips_over_ipv4_is_told_the_way_to_ipv6(self) -> None:
+        hub, other = self.plug(self.host("hub"), 1), self.plug(self.host("other"), 2)
+        for number, host in enumerate([hub, other], 1):
+            self.sh(f"ip address add fd00::{number}/64 dev eth0 nodad", host)
+        first = self.member(hub, "hub", "--broadcast-address=fd00::1")
+        second = self.member(other, "other", "--broadcast-address=fd00::2", "--join=fd00::1")
+
+        first.says(re.escape("only clients are told fd00::1, and other nodes have to join 10.0.0.1: --gossip-address '[::]:4160'"))
+        self.doctor_says(other, "If that host has IPv4 too, start its node with --gossip-address '[::]:4160'")
+        first.stop()
+        first = self.member(hub, "hub", "--broadcast-address=fd00::1", "--gossip-address=[::]:4160")
+        until("they are a mesh", lambda: len(self.ask(hub, "/mesh/members")["members"]) == 2)
+        self.assertNotIn("only clients are told", first.log() + second.log())
+
+    def test_commands_name_the_address_of_a_node_that_takes_no_clients_on_loopback(self) -> None:
+        hub = self.plug(self.host("hub"), 1)
+        self.assertIn("start it with `bruit serve`", self.call(*hub, BRUIT, "pub", "t", "x", code=1))
+        self.member(hub, "hub", "--tcp-address=10.0.0.1:4150")
+        for words in ["pub", "t", "x"], ["tail", "t/c"]:
+            self.assertIn("takes clients elsewhere, so add --node 10.0.0.1", self.call(*hub, BRUIT, *words, code=1))
+        self.call(*hub, BRUIT, "pub", "t", "x", "--node", "10.0.0.1")
+
     def test_the_doctor_names_a_line_that_has_died_and_the_own_port_if_that_is_closed(self) -> None:
         hub, other, cut, walled = (self.plug(self.host(name), at + 1) for at, name in enumerate(["hub", "other", "cut", "walled"]))
         self.sh("""nft 'add table wall; add chain wall in { type filter hook input priority 0; }'
@@ -298,6 +321,35 @@ class DeadHost(Hosts):
             self.doctor_says(hub, f"--forget {name}`")
             left = json.loads(self.call(*hub, BRUIT, "members", "--forget", name, "-o", "json"))
             self.assertEqual(([it["channel"] for it in left["channels"]], "advice" in left), (channels, bool(channels)))
+
+    def test_commands_go_to_the_mesh_that_was_asked_and_spare_a_channel_in_use(self) -> None:
+        hub, pbx, desk = (self.plug(self.host(name), at + 1) for at, name in enumerate(["hub", "pbx", "desk"]))
+        self.member(hub, "hub", "--trust=any")
+        gone = self.member(pbx, "pbx", "--join=10.0.0.1")
+        self.member(desk, "desk", "--cluster-name=other")
+        self.wait_for_members(hub, 1, 2)
+        for host, topic in itertools.product([hub, desk], ["-calls", "used"]):
+            self.call(*host, BRUIT, "channel", "create", "--", topic, "pbx")
+        self.start(*hub, BRUIT, "tail", "used/pbx")
+        until("it consumes", lambda: self.ask(hub, "/mesh/queues?topic=used")["topics"][0]["channels"][0]["consumers"])
+        gone.crash()
+
+        def paste(line: str) -> str:
+            return self.sh(f'bruit() {{ "{BRUIT}" "$@"; }}; {line} || true', desk)
+
+        (self.dir / "a token").write_text("secret")
+        asked = "--node http://10.0.0.1:4151 --token-file 'a token'"
+        forget = until("it is down", lambda: re.search("`(bruit members [^`]*)`", paste(f"bruit doctor -o table {asked}")), every=0.5)[1]
+        self.assertEqual(forget, f"bruit members --forget pbx {asked}")
+        deletions = re.findall(r"(?m)^  (bruit .*)", paste(forget))
+        self.assertEqual(deletions, [f"bruit channel delete {asked} -- -calls pbx"])
+        paste(deletions[0].replace(" -- ", " --yes -- "))
+        self.assertEqual([self.ask(host, "/channels?topic=-calls")["channels"] for host in (hub, desk)], [[], ["pbx"]])
+
+        for words in "channel delete used pbx", "topic delete used":
+            self.assertIn("1 consumer of used/pbx will be disconnected", paste(f"bruit {words} {asked}"))
+        (self.dir / "plan.toml").write_text(paste(f"bruit export {asked}").replace("pbx", "other"))
+        self.assertIn("1 consumer of used/pbx would be disconnected", paste(f"bruit import plan.toml --prune --dry-run {asked}"))
 
     def test_the_log_names_a_host_also_once_it_is_no_member(self) -> None:
         hub, pbx = self.plug(self.host("hub"), 1), self.plug(self.host("pbx"), 2)

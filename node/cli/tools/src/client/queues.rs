@@ -169,6 +169,12 @@ impl Queues {
         unread
     }
 
+    /// The consumers that are connected, in words: `2 consumers of orders/billing`.
+    pub(crate) fn consumers(&self) -> Option<String> {
+        let consumers = Unread::of(self.topics.iter(), |row| row.consumers);
+        (!consumers.is_empty()).then(|| consumers.list("consumer"))
+    }
+
     /// The exit code of a command that shows the queues: an answer without some nodes is partial.
     pub(crate) fn exit_code(&self) -> ExitCode {
         exit_code(&self.missing)

@@ -141,17 +141,21 @@ fn show(queue: &QueueName, document: &Value, queues: &Queues, how: &HowArgs) -> 
     Ok(queues.exit_code())
 }
 
-/// Say which messages an action drops. `queues` has only the queue.
+/// Say which messages an action drops, and whom it cuts off. `queues` has only the queue.
 fn loss(queue: &QueueName, action: Action, queues: &Queues) -> String {
     let empties_topic = action == Action::Empty && queue.channel.is_none();
     let unread = if empties_topic { queues.unread_outside_channels() } else { queues.unread() };
     let later = not_due(queue, action, queues).map(|it| format!(", including {it}")).unwrap_or_default();
-    match unread.is_empty() {
+    let messages = match unread.is_empty() {
         false => format!("{} will be lost{later}", unread.list("unread message")),
         true if empties_topic => {
             format!("{queue} has no messages outside its channels, which stay as they are")
         }
         true => format!("{queue} has no unread messages"),
+    };
+    match queues.consumers().filter(|_| action == Action::Delete) {
+        Some(consumers) => format!("{messages}; {consumers} will be disconnected"),
+        None => messages,
     }
 }
 
@@ -310,7 +314,8 @@ mod tests {
         let mut queues = Queues::read(&queues::example()).unwrap();
         queues.keep("orders", None);
         let lost = "1,102 unread messages of orders/billing will be lost";
-        assert_eq!(loss(whole, Action::Delete, &queues), lost);
+        let cut_off = format!("{lost}; 2 consumers of orders/billing will be disconnected");
+        assert_eq!(loss(whole, Action::Delete, &queues), cut_off);
         assert_eq!(loss(part, Action::Empty, &queues), lost);
         let none = "orders has no messages outside its channels, which stay as they are";
         assert_eq!(loss(whole, Action::Empty, &queues), none);

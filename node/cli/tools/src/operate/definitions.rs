@@ -163,15 +163,18 @@ async fn change(http: &Http, mut wanted: Definitions, args: &ImportArgs) -> anyh
     queues.retain(|topic, row| steps.iter().any(|step| step.deletes(topic, row.map(|row| &*row.channel))));
     let unread = queues.unread();
     let loss = (!unread.is_empty()).then(|| unread.list("unread message"));
+    let consumers = queues.consumers();
     if args.careful.dry_run {
         let steps =
             steps.iter().filter(|step| !step.is_bridge()).map(|step| format!("would {}\n", step.says()));
         let loss = loss.map(|loss| format!("{loss} would be lost\n"));
-        table::print(&steps.chain(loss).collect::<String>())?;
+        let consumers = consumers.map(|consumers| format!("{consumers} would be disconnected\n"));
+        table::print(&steps.chain(loss).chain(consumers).collect::<String>())?;
         return Ok(queues.exit_code());
     }
     if let Some(mut consequence) = deletions(&steps) {
         loss.iter().for_each(|loss| consequence.push_str(&format!("; {loss} will be lost")));
+        consequence.extend(consumers.map(|consumers| format!("; {consumers} will be disconnected")));
         // A script goes on unless it would lose messages.
         consent::obtain(&consequence, args.careful.yes || (loss.is_none() && !consent::can_ask()))?;
     }

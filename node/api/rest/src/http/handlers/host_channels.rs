@@ -1,9 +1,10 @@
 //! The channels that are called after a host. Once it is gone, nobody reads them, and they grow.
 
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use bruit_cluster::ask::NodeName;
-use bruit_gossip::{NodeId, View};
+use bruit_gossip::View;
+use bruit_queues::Survey;
 use bruit_wire::{ChannelName, TopicName};
 use serde::Serialize;
 
@@ -30,17 +31,25 @@ struct HostChannel {
 
 impl HostChannels {
     /// The durable channels whose names fit a node's host better than that of any other member. Its successor may have the same.
-    pub(super) fn of(view: &View, node: NodeId, host: &str) -> Self {
+    /// Those with a consumer are left out, since a service may be called like the host that it ran on.
+    pub(super) async fn of(view: &View, NodeName { node, host }: NodeName, mut survey: Survey) -> Self {
+        let mut in_use = BTreeSet::new();
+        while let Some(topic) = survey.sums.next().await {
+            let consumed = topic.channels.iter().filter(|row| row.consumers > 0);
+            in_use.extend(consumed.map(|row| format!("{}/{}", topic.topic, row.channel)));
+        }
+
         let others = view.members().iter().filter(|it| it.peer.id != node);
         let others = Vec::from_iter(others.map(|it| NodeName::of(it).host));
         let is_its_own = |channel: &ChannelName| {
-            let own = fit(channel.as_str(), host);
+            let own = fit(channel.as_str(), &host);
             own > 0 && others.iter().all(|other| fit(channel.as_str(), other) < own)
         };
 
         let mut channels = Vec::new();
         for topic in view.topics() {
             let own = view.lasting_channels(topic.as_str()).into_iter().filter(is_its_own);
+            let own = own.filter(|channel| !in_use.contains(&format!("{topic}/{channel}")));
             channels.extend(own.take(LISTED_MAX - channels.len()).map(|channel| {
                 let end_of_flags = if topic.as_str().starts_with('-') || channel.as_str().starts_with('-') {
                     "-- "

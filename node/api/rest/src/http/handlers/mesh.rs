@@ -164,8 +164,9 @@ pub(crate) async fn log_level(Call { state, query, .. }: Call) -> Answer {
 }
 
 /// `POST /mesh/forget?node=`: declares that a down node, named by id, host or `host:port`, will never come back. Responds
-/// with the channels that are called after it.
-pub(crate) async fn forget(Call { state, query, .. }: Call) -> Answer {
+/// with the channels that are called after it, and that nobody reads.
+pub(crate) async fn forget(call: Call) -> Answer {
+    let Call { state, query, .. } = &call;
     let text = query.text("node");
     let text = text.ok_or(ApiError::bad("MISSING_ARG_NODE"))?;
     let view = state.mesh.view();
@@ -192,7 +193,9 @@ pub(crate) async fn forget(Call { state, query, .. }: Call) -> Answer {
 
     let unlisted = unlisted.into_iter().map(|it| NodeName { node: it.node, host: it.host });
     let forgotten = gone.into_iter().map(NodeName::of).chain(unlisted).next();
-    Ok(reply::json(&forgotten.map(|it| HostChannels::of(&view, it.node, &it.host))))
+    let Some(forgotten) = forgotten else { return Ok(reply::empty()) };
+    let survey = call.queues().survey(None).await?;
+    Ok(reply::json(&HostChannels::of(&view, forgotten, survey).await))
 }
 
 /// A member, as `bruit members` shows it.
