@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bruit_tests::{
     Client, Mesh, Node, Options,
-    command::asked,
+    command::{Ended, asked},
     copies::{bring_back, copies, copying, destroy, start_again, wait_until_safe},
     data_directory::copy_files,
     messages::{fill, finish_all, numbers},
@@ -86,6 +86,35 @@ fn history_survives_the_loss_of_its_owner_and_a_restart_of_the_replica() {
     mesh[1].start_again();
     run(&mesh[1], "policy set t/new start=first");
     receive_each_once(&mut mesh[1].consumer("t", "new", 100), &bodies);
+}
+
+#[test]
+fn a_replay_after_a_failover_warns_only_if_history_is_missing() {
+    for is_kept_from_the_start in [true, false] {
+        let mut mesh = Mesh::start_with(1, &options());
+        let replay = |node: &Node| asked(node, &["replay", "t/c", "--from", "first", "--dry-run"]);
+        let warns = |ended: &Ended| ended.stderr.contains("no longer has all messages");
+        if !is_kept_from_the_start {
+            let mut consumer = mesh[0].consumer("t", "c", 100);
+            // Each round fills a segment.
+            wait::until("the first ones are deleted", || {
+                mesh[0].client().publish_all("t", &[[b'x'; 4000]; 20]);
+                consumer.finish_messages(20);
+                warns(&replay(&mesh[0]))
+            });
+        }
+        mesh.push(options().join(&mesh[0]).start());
+        set_policy(&mesh, "t", "keep", "7d");
+        wait::until("there is a replica", || copies(&mesh[0])["holders"][0]["complete"] == true);
+        make_history(&mesh[0], 30);
+        destroy(&mut mesh[0]);
+        wait::until("the history is served", || {
+            let ended = replay(&mesh[1]);
+            ended.code == Some(0) && !ended.stdout.starts_with("would deliver 0 ")
+        });
+        let ended = replay(&mesh[1]);
+        assert_eq!(warns(&ended), !is_kept_from_the_start, "{ended:?}");
+    }
 }
 
 #[test]

@@ -295,6 +295,24 @@ impl History<'_> {
     /// The time before which the topic may no longer have all that was published, in milliseconds since 1970. `None` if it has
     /// everything. When the missing messages were published is not known, only that they came before the next one that is there.
     pub async fn gone_before_ms(&self) -> Option<u64> {
+        // A replica has no count of what came before it began. But the numbers that the owner's starts have left out stay unknown,
+        // whereas a message that was deleted, or never sent here, has been finished.
+        let left_out = match self.topic.key().is_replica() {
+            true => self
+                .topic
+                .with_tail(|tail| tail.lost.iter().filter(|(first, end)| end - first >= LEFT_OUT).collect()),
+            false => RangeSet::default(),
+        };
+        self.last_gap_ms(&left_out).await
+    }
+
+    /// The same if it is known to lack messages. At a replica, those may be among the unknown numbers.
+    pub async fn lacks_before_ms(&self) -> Option<u64> {
+        self.last_gap_ms(&RangeSet::default()).await
+    }
+
+    /// When the last gap ends that may have had messages. The numbers that were `left_out` had none.
+    async fn last_gap_ms(&self, left_out: &RangeSet) -> Option<u64> {
         let keep = self.topic.shared().policies().history(self.topic.name().as_str());
         let kept_from = match keep {
             Some(keep) => self.history_from(keep).await,
@@ -310,7 +328,7 @@ impl History<'_> {
         // No message has the number 0. Each start leaves a wide gap too, but among retained messages that is all it can be.
         let had_messages =
             |&(first, end): &(u64, u64)| end > 1 && (end - first < LEFT_OUT || first <= kept_from);
-        let (_, next) = gaps.iter().filter(had_messages).last()?;
+        let (_, next) = gaps.difference(left_out).iter().filter(had_messages).last()?;
         Some(self.published_or_now_ms(next).await)
     }
 
