@@ -1,5 +1,6 @@
 """Programs that were written for Amazon SQS, moved to bruit by their environment alone."""
 
+import json
 import os
 import re
 import sys
@@ -16,6 +17,18 @@ def add(task, a, b):
     if not task.request.retries:
         raise task.retry(countdown=1)
     print(f"the sum is {a + b}")
+"""
+FAILING_TASKS = """
+import os
+from celery.exceptions import Reject
+
+app.conf.broker_transport_options["wait_time_seconds"] = 1
+
+@app.task
+def work(how):
+    if not os.path.exists("mended"):
+        raise Reject(requeue=False) if how == "rejects" else KeyError(how)
+    print(f"done: {how}")
 """
 
 
@@ -49,6 +62,22 @@ class Programs(SqsCase):
         self.call(sys.executable, "-c", "from tasks import add; add.delay(3, 4); add.apply_async((0, 0), delay_seconds=600)")
         worker.says("the sum is 7")
         until("the delayed task waits in the mesh, and not in the worker", lambda: queue.counts()[2] == 1)
+
+    def test_celery_leaves_rejected_tasks_as_dead_letters_under_max_attempts(self):
+        node = self.node()
+        recipe = MANUAL.split("### Keep failed tasks as dead letters")[1]
+        app, settings = (re.search(r"```python\n(.*?)```", text, re.S)[1] for text in (MANUAL, recipe))
+        (self.dir / "tasks.py").write_text(app.replace("localhost:4151", node.http) + settings + FAILING_TASKS)
+        bruit = lambda *words: self.call(BRUIT, *words, f"--node={node.http}")
+        Queue(client(node), "celery", {"VisibilityTimeout": "1"})
+        bruit(*re.search(r"^bruit (policy .*)", recipe, re.M)[1].split())
+        self.call(sys.executable, "-c", "from tasks import work; work.delay('rejects'); work.delay('raises')")
+        worker = self.start(TOOLS / "celery", "-A", "tasks", "worker", "--concurrency=1")
+
+        until("both are dead letters", lambda: json.loads(bruit("dead")).get("celery/sqs.dead", {}).get("messages") == 2, every=0.5)
+        (self.dir / "mended").touch()
+        bruit("dead", "redrive", "celery/sqs")
+        until("both have run", lambda: all(f"done: {how}" in worker.log() for how in ("rejects", "raises")))
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@
 
 use std::{fmt, ops::RangeInclusive};
 
+use bruit_delivery::dead_letters::dead_letter_channel;
 use bruit_gossip::POLICY_MAX;
 use bruit_policy::{Policies, Policy};
 use serde::Deserialize;
@@ -66,6 +67,8 @@ pub(crate) struct Settings {
     /// In seconds. `None` if messages never expire.
     pub(crate) retention: Option<u64>,
     pub(crate) redrive: Option<Redrive>,
+    /// What `max-attempts` amounts to without that. It is shown as a RedrivePolicy too, or kombu would delete what it rejects.
+    implied: Option<Redrive>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -159,6 +162,21 @@ impl Redrive {
         Some(Self { target, max_receives: policies.max_attempts(topic, channel).attempts })
     }
 
+    /// Where the dead letters of a queue are that has `max-attempts` and no RedrivePolicy.
+    fn implied(policies: &Policies, name: &QueueName) -> Option<Self> {
+        let (topic, channel) = (name.topic(), name.channel());
+        let max = policies.max_attempts(topic, channel);
+        if max.attempts == 0 || max.drop || Self::of(policies, topic, channel).is_some() {
+            return None;
+        }
+        let dead = dead_letter_channel(&name.queue.topic, &name.queue.channel)?;
+        let target = match policies.dead_to(topic, channel) {
+            Some(target) => target.to_string(),
+            None => format!("{}/{dead}", name.name),
+        };
+        Some(Self { target: QueueName::parse(&target)?, max_receives: max.attempts })
+    }
+
     /// Also return how the ARN begins, unless it has the account of all queues here.
     fn parse(text: &str) -> Result<(Self, Option<String>)> {
         #[derive(Deserialize)]
@@ -195,6 +213,7 @@ impl Settings {
             lease_ms: lease_ms(policies, name),
             retention: policies.bounds(topic, channel).expire.map(|(age_ms, _)| age_ms / 1000),
             redrive: Redrive::of(policies, topic, channel),
+            implied: Redrive::implied(policies, name),
         }
     }
 
@@ -213,7 +232,7 @@ impl Settings {
             ("SqsManagedSseEnabled", false.to_string()),
             ("QueueArn", name.arn(region)),
         ];
-        if let Some(Redrive { target, max_receives }) = &self.redrive {
+        if let Some(Redrive { target, max_receives }) = self.redrive.as_ref().or(self.implied.as_ref()) {
             let arn = self
                 .echoed
                 .arn_start
@@ -283,7 +302,11 @@ impl Settings {
             "RedrivePolicy" => {
                 let (redrive, arn_start) =
                     (!value.is_empty()).then(|| Redrive::parse(value)).transpose()?.unzip();
-                (self.redrive, self.echoed.arn_start) = (redrive, arn_start.flatten());
+                // Tools write back what they have read, and `.dead` is no target that could be set.
+                let is_own = |it: &Redrive| it.target.topic() == name.topic();
+                if redrive != self.implied || !redrive.as_ref().is_some_and(is_own) {
+                    (self.redrive, self.echoed.arn_start) = (redrive, arn_start.flatten());
+                }
             }
             "FifoQueue" if is_second("false", "true")? && !is_fifo => {
                 return Err(Error::invalid("QueueName", name, "The name of a FIFO queue ends in .fifo"));
