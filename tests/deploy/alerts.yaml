@@ -11,13 +11,14 @@ tests:
       - {series: 'bruit_condition_fails{job="b",instance="a",condition="consumers"}', values: 1x60}
       - {series: 'bruit_healthy{job="b",instance="a"}', values: 1x20 0x40}
       - {series: 'bruit_mesh_permanent_members{job="b",instance="a",state="down"}', values: 0x20 1x40}
-      - {series: 'bruit_mesh_permanent_members{job="b",instance="a",state="alive"}', values: 3x60}
+      - {series: 'bruit_mesh_permanent_holders{job="b",instance="a"}', values: 3x60}
       - {series: 'bruit_copies_at_risk{job="b",instance="a"}', values: 0x15 9x45}
       - {series: 'bruit_journal_damaged_records{job="b",instance="a"}', values: 0x20 1x40}
       - {series: 'bruit_trouble{job="b",instance="a",topic="t",channel="c",trouble="behind"}', values: _x18 1x42}
       - {series: 'bruit_topic_channel_full{job="b",instance="a",topic="t",channel="c"}', values: 0x20 1x40}
       - {series: 'bruit_quota_refusing{job="b",instance="a",quota="t.*"}', values: 0x20 1x40}
       - {series: 'nsq_topic_channel_depth{job="b",instance="a",topic="t",channel="c.dead"}', values: 0x20 1x40}
+      - {series: 'bruit_topic_channel_dead_letters{job="b",instance="a",topic="failed",channel="sqs"}', values: _x21 1x39}
       - {series: 'nsq_topic_channel_depth{job="b",instance="a",topic="t",channel="c"}', values: 5x60}
       - {series: 'bruit_metrics_omitted_series{job="b",instance="a"}', values: 0x20 1x40}
     alert_rule_test:
@@ -87,6 +88,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: b, topic: t, channel: c.dead}
             exp_annotations: {summary: "t/c.dead has dead letters. See `bruit dead`."}
+          - exp_labels: {severity: warning, job: b, topic: failed, channel: sqs}
+            exp_annotations: {summary: "failed/sqs has dead letters. See `bruit dead`."}
       - {alertname: BruitMetricsOmitted, eval_time: 20m}
       - alertname: BruitMetricsOmitted
         eval_time: 50m
@@ -99,14 +102,14 @@ tests:
       - {series: 'up{job="other",instance="x"}', values: 1x20 stale}
       - {series: 'up{job="b",instance="a"}', values: 1x60 stale}
       - {series: 'bruit_build_info{job="b",instance="a"}', values: 1x60 stale}
-      - {series: 'bruit_mesh_permanent_members{job="b",instance="a",state="alive"}', values: 3x15 2x44 stale}
+      - {series: 'bruit_mesh_permanent_holders{job="b",instance="a"}', values: 3x15 2x44 stale}
     alert_rule_test:
       - {alertname: BruitFewerNodes, eval_time: 20m}
       - alertname: BruitFewerNodes
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, job: b}
-            exp_annotations: {summary: "Fewer permanent nodes are alive than within the last hour. See `bruit members`."}
+            exp_annotations: {summary: "Fewer permanent nodes hold copies than within the last hour. See `bruit members`."}
       - {alertname: BruitAbsent, eval_time: 50m}
       - alertname: BruitAbsent
         eval_time: 2h

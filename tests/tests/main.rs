@@ -198,6 +198,7 @@ mod policies {
     mod filter_and_order;
     mod filtered_dead_letters;
     mod key_order;
+    mod moved_dead_letters;
     mod priority_and_fair;
     mod rate_and_concurrency;
     mod routes;

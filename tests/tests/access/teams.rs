@@ -172,6 +172,18 @@ fn the_routes_for_jobs_read_and_change_nothing_of_another_team() {
 }
 
 #[test]
+fn moved_dead_letters_go_back_only_for_a_token_that_may_publish_there() {
+    let teams = Teams::start();
+    assert_eq!(teams.status("root", "POST /policies/set?pattern=shop.a/work&key=dead-to&value=pay.a"), 200);
+    teams.reject("shop", "failed");
+    let redrive = "POST /messages/give?topic=pay.a&channel=work&out_of=work";
+    let count = |request: &str| teams.ask("root", request).json()["done"][0]["messages"].clone();
+    wait::until("it has moved", || count(&format!("{redrive}&dry=true")) == 1);
+    assert_eq!(["pay", "shop"].map(|token| teams.status(token, redrive)), [403; 2]);
+    assert_eq!(count(redrive), 1);
+}
+
+#[test]
 fn a_team_sees_its_own_names_and_no_others() {
     let teams = Teams::start();
     for team in ["shop", "pay"] {

@@ -110,6 +110,21 @@ class Letters(AmqpCase):
         request(self.nodes[0].address(), f"/pull?topic={moving}&channel=amqp.dead&wait=0", "POST")
         self.assertEqual(rows(self.nodes[1], "channels")[f"{moving}/amqp.dead"][-1], "1")
 
+    def test_rejected_messages_are_dead_letters_in_their_queue_and_go_back(self):
+        exchange = new_exchange(self.here, "direct")
+        target, _ = bound_queue(self.here, exchange, "failed"), bound_queue(self.here, exchange, "others")
+        source = new_queue(self.here, {"x-dead-letter-exchange": exchange, "x-dead-letter-routing-key": "failed"})
+        self.here.publish(source, b"x", headers={"id": "7"})
+        self.here.send("basic.reject", tag=until("it has come", lambda: self.here.get(source)).tag, requeue=False)
+
+        until("it is reported", lambda: f"{target} / amqp has 1 dead letter." in findings(self.nodes[1]), every=0.5)
+        self.assertEqual([it for it in findings(self.nodes[1]) if "has no consumer" in it], [])
+        self.assertEqual(list(rows(self.nodes[1], "dead")), [f"{target}/amqp"])
+        self.call(BRUIT, "dead", "redrive", f"{source}/amqp", f"--node={self.nodes[1].address()}")
+        back = until("it is back", lambda: self.here.get(source, no_ack=True))
+        self.assertEqual((back.body, back.headers["id"], back.exchange, back.key), (b"x", "7", "", source))
+        self.assertEqual(self.here.counts(target)[0], 0)
+
     def test_a_queue_expires_only_once_its_letters_have_moved(self):
         target = next(NAMES)
         queue = new_queue(self.here, {"x-message-ttl": 1, "x-expires": 3000, **dying_into(target)})

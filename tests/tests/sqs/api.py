@@ -268,6 +268,41 @@ class Messages(SqsCase):
 
 
 class DeadLetters(SqsCase):
+    def test_max_attempts_shows_as_a_redrive_policy_that_can_be_written_back(self):
+        node = self.node()
+        queue, _ = Queue(client(node), "q", {}), Queue(client(node), "dead", {})
+        policy = lambda *words: self.call(BRUIT, "policy", *words, f"--node={node.http}")
+        shown = lambda: json.loads(queue.attributes().get("RedrivePolicy", "null"))
+        self.assertIsNone(shown())
+        policy("set", "*/sqs", "max-attempts=1 drop")
+        self.assertIsNone(shown())
+
+        policy("set", "*/sqs", "max-attempts=1")
+        queue.set_queue_attributes(Attributes={"RedrivePolicy": json.dumps(shown())})
+        self.assertEqual(shown(), {"deadLetterTargetArn": arn("q/sqs.dead"), "maxReceiveCount": 1})
+        queue.send("x")
+        queue.hide(*queue.receive(), 0)
+        until("it is a dead letter", lambda: "q/sqs.dead" in self.call(BRUIT, "dead", f"--node={node.http}"))
+        self.assertEqual(bodies(Queue(client(node), "q/sqs.dead").receive()), ["x"])
+
+        queue.set_queue_attributes(Attributes=redrive("dead", 4))
+        self.assertEqual(shown(), {"deadLetterTargetArn": arn("dead"), "maxReceiveCount": 4})
+
+    def test_the_commands_list_and_redrive_the_letters_in_the_target(self):
+        node = self.node()
+        bruit = lambda *words: self.call(BRUIT, "dead", *words, f"--node={node.http}")
+        for end, kind, group in (("", {}, None), (".fifo", FIFO, "g")):
+            dead = Queue(client(node), f"dead{end}", kind)
+            source = Queue(client(node), f"q{end}", kind | redrive(f"dead{end}", 1))
+            source.send("x", group, MessageAttributes={"k": text("v")})
+            source.hide(*source.receive(), 0)
+            until("it is listed", lambda name=f"dead{end}/sqs": name in json.loads(bruit()))
+
+            self.assertIn(f"delivering 1 message of dead{end}/sqs", bruit("redrive", f"q{end}/sqs"))
+            [back] = source.take(1)
+            self.assertEqual((back["Body"], back["MessageAttributes"]), ("x", {"k": text("v")}))
+            self.assertEqual((back["Attributes"]["ApproximateReceiveCount"], dead.counts()), ("1", [0, 0, 0]))
+
     def test_dead_letters_of_all_nodes_reach_their_queue_and_are_moved_back(self):
         here, there = map(client, self.mesh(2))
         dead = Queue(here, "dead", {})

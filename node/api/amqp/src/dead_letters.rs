@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use bruit_broker::Charge;
 use bruit_delivery::{dead_letters::Cause, queue::leases::Outcome};
 use bruit_env::BoxFut;
-use bruit_policy::{AMQP_DEAD_LETTERS, DEAD_ID, Policies};
+use bruit_policy::{AMQP_DEAD_LETTERS, DEAD_ID, Policies, moves::DEAD_FROM};
 use bruit_pull::{Leased, Queue};
 use bruit_queues::{Destination, PublishKind};
 use bruit_wire::{
@@ -80,6 +80,7 @@ impl Destination for Mover {
                 let mut letter = death.of(message.headers);
                 // A `dedupe` of the target would take it for a repeat of its original.
                 letter.headers.add_unchecked(DEAD_ID, leased.receipt.owners_id().to_string().as_bytes());
+                letter.headers.add_unchecked(DEAD_FROM, source.to_string().as_bytes());
 
                 let mut publishes = Vec::new();
                 let targets = match unknown.contains(&letter.routing_key) {

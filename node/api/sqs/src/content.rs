@@ -30,10 +30,10 @@ pub(crate) const DEDUPE: &str = bruit_policy::SQS_DEDUPE;
 pub(crate) const TRACE: &str = "aws.trace";
 pub(crate) const SENDER: &str = "aws.sender";
 /// Of a dead letter: the queue in which it died, its first id and time, and how often it was received.
-pub(crate) const SOURCE: &str = "aws.source";
-pub(crate) const FIRST_ID: &str = "aws.id";
-pub(crate) const FIRST_SENT: &str = "aws.sent";
-pub(crate) const RECEIVES: &str = "aws.receives";
+pub(crate) const SOURCE: &str = bruit_policy::moves::SQS_SOURCE;
+pub(crate) const FIRST_ID: &str = bruit_policy::moves::SQS_FIRST_ID;
+pub(crate) const FIRST_SENT: &str = bruit_policy::moves::SQS_FIRST_SENT;
+pub(crate) const RECEIVES: &str = bruit_policy::moves::SQS_RECEIVES;
 
 /// Marks a body that was no text.
 const ENCODED: Attribute<'static> = Attribute {

@@ -19,6 +19,7 @@ mod index;
 mod key;
 mod keyed;
 mod kinds;
+pub mod moves;
 mod quota;
 mod retries;
 mod routes;

@@ -66,7 +66,7 @@ impl Policies {
             || self.publishes_dead_letters((source, channel), topic)
     }
 
-    fn long_name(&self, topic: &str) -> Option<&str> {
+    pub(super) fn long_name(&self, topic: &str) -> Option<&str> {
         self.text(topic, "sqs", SQS_NAME)
     }
 }

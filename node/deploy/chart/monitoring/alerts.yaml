@@ -30,12 +30,12 @@ groups:
       - alert: BruitFewerNodes
         # A node that was evicted or stopped has left, and is not down.
         expr: >-
-          max by (job) (bruit_mesh_permanent_members{state="alive"})
-          < max by (job) (max_over_time(bruit_mesh_permanent_members{state="alive"}[1h]))
+          max by (job) (bruit_mesh_permanent_holders)
+          < max by (job) (max_over_time(bruit_mesh_permanent_holders[1h]))
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Fewer permanent nodes are alive than within the last hour. See `bruit members`."
+          summary: "Fewer permanent nodes hold copies than within the last hour. See `bruit members`."
       - alert: BruitMessagesOutOfReach
         # The nodes have waited for --warn-after already.
         expr: max by (job, condition) (bruit_condition_fails{condition=~"accounted|served|disks"}) == 1
@@ -93,7 +93,8 @@ groups:
         annotations:
           summary: "The quota {{ $labels.quota }} is full, so publishes are refused. See `bruit usage`."
       - alert: BruitDeadLetters
-        expr: sum by (job, topic, channel) (nsq_topic_channel_depth{channel=~".*[.]dead"}) > 0
+        # The second series stands in at nodes of 0.7.0, and where the first has no room.
+        expr: sum by (job, topic, channel) (bruit_topic_channel_dead_letters or nsq_topic_channel_depth{channel=~".*[.]dead"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -10,7 +10,10 @@ use bruit_broker::Charge;
 use bruit_cluster::ask::{INTERACTIVE, Who};
 use bruit_delivery::queue::leases::Outcome;
 use bruit_env::BoxFut;
-use bruit_policy::{DEAD_ID, DEAD_TO, ERRORS, Gate, Policies};
+use bruit_policy::{
+    DEAD_ID, DEAD_TO, ERRORS, Gate, Policies,
+    moves::{DEAD_BEFORE, DEAD_ERROR, DEAD_FROM, DEAD_MOVES},
+};
 use bruit_pull::{Leased, Queue};
 use bruit_wire::{
     TopicName,
@@ -19,11 +22,6 @@ use bruit_wire::{
 
 use crate::{moving::Destination, queues::Queues, router::PublishKind};
 
-/// The headers that say in which channel a letter has died, in which others before, why, and how often it was moved.
-const DEAD_FROM: &str = "bruit.dead-from";
-const DEAD_BEFORE: &str = "bruit.dead-before";
-const DEAD_ERROR: &str = "bruit.dead-error";
-const DEAD_MOVES: &str = "bruit.dead-moves";
 /// A message that was moved so often stays a dead letter.
 const MOVES_MAX: u32 = 10;
 /// How long a letter that stays is not looked at again, in ms.

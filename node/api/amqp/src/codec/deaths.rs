@@ -4,6 +4,7 @@ use amq_protocol::{
     protocol::basic::AMQPProperties,
     types::{AMQPValue, FieldTable},
 };
+use bruit_policy::moves::AMQP_IS_DEAD;
 use bruit_wire::nsq::{HeaderBlock, Headers};
 
 use super::{
@@ -11,9 +12,6 @@ use super::{
     message::{Delivered, integer, scalar_text},
 };
 
-/// Marks a message whose `x-death` a node has written. A client that publishes a dead letter again begins a new history, as in
-/// RabbitMQ. Otherwise its retries through a queue with a TTL would look like a circle.
-const IS_DEAD_LETTER: &str = "amqp.dead-letter";
 const X_DEATH: &str = "x-death";
 /// Most entries of a history. There is one for each queue and reason.
 const ENTRIES_MAX: usize = 100;
@@ -45,7 +43,7 @@ impl Death<'_> {
     /// Add this death to a stored message.
     pub fn of(&self, stored: Headers<'_>) -> DeadLetter {
         let mut message = Delivered::of(stored, self.queue);
-        let mut history = if stored.get(IS_DEAD_LETTER).is_some() { history(&message) } else { Vec::new() };
+        let mut history = if stored.get(AMQP_IS_DEAD).is_some() { history(&message) } else { Vec::new() };
         let has_circled = self.reason != REJECTED && circle(&history).iter().any(|it| it == self.queue);
         let summary = |names: [&'static str; 3]| {
             names.into_iter().zip([self.queue, self.reason, &message.exchange].map(text))
@@ -71,7 +69,7 @@ impl Death<'_> {
         message.exchange = self.exchange.into();
         message.routing_key = self.routing_key.map_or(message.routing_key, Into::into);
         let mut headers = message.to_headers();
-        headers.add_unchecked(IS_DEAD_LETTER, b"1");
+        headers.add_unchecked(AMQP_IS_DEAD, b"1");
         DeadLetter { routing_key: message.routing_key.into_owned(), headers, circle, has_circled }
     }
 

@@ -1,5 +1,7 @@
 //! `bruit dead`: messages that failed too often, on all nodes of the mesh.
 
+mod moved;
+
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -17,7 +19,11 @@ use bruit_wire::{
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
-use super::history::{self, SelectorArgs};
+use self::moved::Places;
+use super::{
+    history::{self, SelectorArgs},
+    policy::Confirmation,
+};
 use crate::{
     client::{
         buffer::BufferArgs,
@@ -42,7 +48,8 @@ const IDS_AT_ONCE: usize = 1000;
     args_conflicts_with_subcommands = true,
     after_help = "Dead letters of CHANNEL are in the channel CHANNEL.dead, which \
     `bruit peek TOPIC/CHANNEL.dead` shows and any client can consume. `redrive` and `purge` take \
-    either name. The policy max-attempts makes them: see `bruit policy`."
+    either name. The policy max-attempts makes them: see `bruit policy`. Letters that dead-to, a RedrivePolicy or a \
+    dead-letter exchange has moved are listed under the queue that has them, and `redrive` and `purge` take that name too."
 )]
 pub struct DeadArgs {
     #[command(subcommand)]
@@ -81,9 +88,9 @@ enum Action {
         /// Only count the messages
         #[arg(long)]
         dry_run: bool,
-        /// Accepted as `purge` takes it; nothing is asked here
-        #[arg(long = "yes", hide_short_help = true)]
-        _yes: bool,
+        /// Do not ask if other channels get moved letters too
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         node: NodeArgs,
     },
@@ -115,13 +122,29 @@ pub async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
             Some(channel) => list_errors(args, channel).await,
             None => list(args).await,
         },
-        Some(Action::Redrive { channel, selector, error, rate, into, dry_run, node, .. }) => {
+        Some(Action::Redrive { channel, selector, error, rate, into, dry_run, yes, node }) => {
             let (http, selection) = (args.buffer.http(node).await?, selector.read()?);
             let (own, dead) = both(&http, channel).await?;
+            let places = Places::of(&http, channel, &dead, &selection).await?;
+            let mut code = ExitCode::SUCCESS;
+            if let Some(moved) = places.only_moved()? {
+                if error.is_none() && into.is_none() {
+                    code = moved.redrive(&http, *rate, Confirmation { dry_run: *dry_run, yes: *yes }).await?;
+                } else {
+                    let why = format!("--error and --into do not apply to the letters in {}", moved.queue);
+                    anyhow::ensure!(places.is_dead_meant, "{why}: select them with --only");
+                    remark!("bruit: {why}, so those stay");
+                }
+            }
+            if !places.is_dead_meant {
+                return Ok(code);
+            }
+
             let target = QueueName::new(&channel.topic, into.as_ref().or(Some(&own)));
             let more = format!("&create=true&out_of={}", escaped(dead.as_str()));
             let Some(error) = error else {
-                return history::redeliver(&http, &target, &[selection], *rate, *dry_run, &more).await;
+                let own = history::redeliver(&http, &target, &[selection], *rate, *dry_run, &more).await?;
+                return Ok(worse(code, own));
             };
             let (_, found) = error_groups(&http, &QueueName::new(&channel.topic, Some(&dead))).await?;
             let parts = Vec::from_iter(
@@ -135,10 +158,22 @@ pub async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
         Some(Action::Purge { channel, selector, dry_run, yes, node }) => {
             let (http, selection) = (args.buffer.http(node).await?, selector.read()?);
             let (_, dead) = both(&http, channel).await?;
+            let places = Places::of(&http, channel, &dead, &selection).await?;
             let dead = QueueName::new(&channel.topic, Some(&dead));
-            history::drop_selected(&http, &dead, &selection, *dry_run, *yes).await
+            let moved = places.only_moved()?.map(|it| (&it.queue, &it.selection));
+            let mut code = ExitCode::SUCCESS;
+            for (queue, selection) in
+                places.is_dead_meant.then_some((&dead, &selection)).into_iter().chain(moved)
+            {
+                code = worse(code, history::drop_selected(&http, queue, selection, *dry_run, *yes).await?);
+            }
+            Ok(code)
         }
     }
+}
+
+fn worse(one: ExitCode, other: ExitCode) -> ExitCode {
+    if one == ExitCode::SUCCESS { other } else { one }
 }
 
 /// The original channel and its dead-letter channel, given the name of either.
@@ -193,7 +228,14 @@ async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<Exi
     let (own, dead) = both(&http, channel).await?;
     let (shown, none) =
         if args.retrying { (&own, "no errors of retries\n") } else { (&dead, "no dead letters\n") };
-    let (document, found) = error_groups(&http, &QueueName::new(&channel.topic, Some(shown))).await?;
+    let (mut document, found) = error_groups(&http, &QueueName::new(&channel.topic, Some(shown))).await?;
+    let mut moved = Vec::new();
+    if !args.retrying {
+        for it in Places::of(&http, channel, &dead, &Selection::default()).await?.moved {
+            document["moved"][it.queue.to_string()] = it.count.into();
+            moved.push((it.count, format!("(moved to {})", it.queue)));
+        }
+    }
     // A misspelt name must not look like a channel without dead letters.
     if found.groups.is_empty() && found.unexplained == 0 {
         let own = QueueName::new(&channel.topic, Some(&own));
@@ -202,9 +244,9 @@ async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<Exi
     }
     args.show.print(&document, |_| {
         let explained = found.groups.iter().map(|group| (group.messages, group.error.as_str()));
-        let rows = Vec::from_iter(
-            explained.chain([(found.unexplained, "(no error text)")]).filter(|(count, _)| *count > 0),
-        );
+        let others = moved.iter().map(|(count, place)| (*count, place.as_str()));
+        let rows = explained.chain([(found.unexplained, "(no error text)")]).chain(others);
+        let rows = Vec::from_iter(rows.filter(|(count, _)| *count > 0));
         let Some(most) = rows.iter().map(|(count, _)| *count).max() else {
             return none.to_owned();
         };
@@ -216,8 +258,7 @@ async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<Exi
 
 async fn list(args: &DeadArgs) -> anyhow::Result<ExitCode> {
     let mut queues = queues::all(&args.buffer.http(&args.show.node).await?).await?;
-    queues
-        .retain(|_, row| row.is_some_and(|row| row.unfinished() > 0 && is_dead_letter_channel(&row.channel)));
+    queues.retain(|_, row| row.is_some_and(|row| row.unfinished() > 0 && row.holds_letters()));
     args.show.print(&json(&queues), |_| shown(&queues))?;
     Ok(queues.exit_code())
 }
@@ -230,7 +271,7 @@ fn json(queues: &Queues) -> Value {
     for (topic, channel) in queues.channels() {
         if let Some(row) = document.get_mut(&format!("{}/{}", topic.topic, channel.channel)) {
             row["why"] = json!(channel.died);
-            row["dead_ms"] = json!(channel.dead_ms);
+            row["dead_ms"] = json!(channel.dead_for_ms());
             if let Some(name) = &topic.amqp_name {
                 row["amqp_name"] = json!(name);
             }
@@ -249,8 +290,8 @@ fn shown(queues: &Queues) -> String {
         table.row([
             format!("{}/{}", topic.label(), channel.channel),
             grouped(channel.unfinished() as f64),
-            channel.dead_ms.map(age).unwrap_or_default(),
-            why.join(", "),
+            channel.dead_for_ms().map(age).unwrap_or_default(),
+            if channel.gets_letters.is_some() { "moved here".to_owned() } else { why.join(", ") },
             channel.nodes.len().to_string(),
             channel.consumers.to_string(),
         ]);

@@ -360,6 +360,15 @@ async fn first_in_flight(http: &Http, channel: &QueueName, selection: &Selection
     found["messages"][0]["id"].as_str().map(table::printable)
 }
 
+/// Count the messages that [`drop_selected`] would drop.
+///
+/// # Errors
+/// As [`peek`].
+pub(crate) async fn count(http: &Http, channel: &QueueName, selection: &Selection) -> anyhow::Result<u64> {
+    let target = format!("/messages/finish?{}", channel.query());
+    Ok(send(http, channel, &target, selection, true).await?.0.messages())
+}
+
 /// Drop messages of a channel, after saying how many and since when. `yes` answers the question in advance.
 ///
 /// # Errors

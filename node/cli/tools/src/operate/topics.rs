@@ -303,9 +303,8 @@ fn trouble(channel: &ChannelRow) -> Option<String> {
 fn obstacles(topic: &TopicRow, channel: &ChannelRow) -> Vec<String> {
     let nobody = has_waiting(channel) && channel.consumers == 0 && !channel.is_passage();
     // Nobody has to read dead letters.
-    let nobody = nobody.then(|| {
-        if is_dead_letter_channel(&channel.channel) { "dead letters" } else { "no consumer" }.to_owned()
-    });
+    let nobody =
+        nobody.then(|| if channel.holds_letters() { "dead letters" } else { "no consumer" }.to_owned());
     let stall = wait(topic, channel, &[Reason::Push, Reason::EarlierHome, Reason::Unknown]);
     pause(channel).into_iter().chain(nobody).chain(stall).collect()
 }

@@ -171,6 +171,10 @@ fn permanent_members(out: &mut Exposition, view: &View) {
     let states = [("alive", Alive), ("suspect", Suspect), ("down", Down), ("left", Left)];
     out.gauge("mesh_permanent_members", "Nodes whose --forget-after is a day or more, by state.")
         .by("state", states.map(|(name, state)| (name, count(state))));
+    let holds_copies = |it: &&Member| view.storage(it.peer.id).is_some_and(|disk| disk.holds_copies);
+    let holders = view.members().iter().filter(is_permanent).filter(holds_copies);
+    out.gauge("mesh_permanent_holders", "Those of them that are alive and hold copies.")
+        .value(holders.filter(|it| it.state == Alive).count());
     out.gauge("mesh_temporary", "1 if this node's --forget-after is less than a day, else 0.")
         .value(u64::from(view.is_temporary(view.me())));
 }

@@ -48,7 +48,7 @@ pub(crate) const CHANNEL: [Figure<ChannelRow>; 8] = [
 ];
 
 /// What policies and commands have done. Shown for channels where they have; `dead_total` also where they may.
-const POLICIES: [Figure<ChannelRow>; 5] = [
+const POLICIES: [Figure<ChannelRow>; 6] = [
     ("given_total", Counter, "Messages given to the channel: replayed ones and dead letters.", |row| {
         row.local.stats.redelivery_count
     }),
@@ -59,6 +59,7 @@ const POLICIES: [Figure<ChannelRow>; 5] = [
         row.local.stats.dropped_count
     }),
     ("dead_total", Counter, "Messages that became dead letters.", |row| row.local.stats.dead_count),
+    ("dead_letters", Gauge, "Dead letters that wait in the channel, also moved ones.", ChannelRow::letters),
     ("full", Gauge, "1 while publishes are refused because too many messages wait.", |row| {
         u64::from(row.local.stats.full)
     }),

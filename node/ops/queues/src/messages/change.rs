@@ -1,8 +1,9 @@
 //! Skips, cancels, promotes and redelivers selected messages, on every node that has the queue.
 
+mod moved;
 mod routed;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_broker::{Delays, Picked, Selector};
 use bruit_cluster::{
@@ -88,7 +89,8 @@ pub struct Outcome {
     /// How many of the skipped messages were not due yet.
     #[serde(default)]
     pub deferred: u64,
-    /// Scheduled messages that could not be cancelled, because no channel has received them yet.
+    /// Scheduled messages that could not be cancelled, because no channel has received them yet. Or moved dead letters that cannot
+    /// go back, because they name no channel that sends its letters there.
     #[serde(default)]
     pub unreached: u64,
     /// How many of the promoted messages and routed copies were retries.
@@ -100,6 +102,9 @@ pub struct Outcome {
     /// The cancelled copies in each topic to which routes lead.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub routed: BTreeMap<String, u64>,
+    /// The other channels and topics that get moved dead letters when they go back.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub shared_with: BTreeSet<String>,
     /// Whether the messages were only counted.
     #[serde(default)]
     dry: bool,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bruit_broker::{Seen, Whereabouts};
-use bruit_wire::nsq::MessageView;
+use bruit_wire::nsq::{HeaderBlock, MessageView};
 use serde::{Deserialize, Serialize};
 
 /// Most messages in one answer.
@@ -92,6 +92,18 @@ impl Message {
         let (state, attempts) = (state.map(str::to_owned), seen.attempts);
         let message = Self::new(&MessageView::parse_frame(&seen.frame)?, usize::MAX);
         Some(Self { state, due_ms, client, attempts, died, died_ms, ..message })
+    }
+
+    /// The headers as they can be published.
+    pub(crate) fn header_block(&self) -> HeaderBlock {
+        let mut block = HeaderBlock::default();
+        for (name, value) in self.headers.iter().flatten() {
+            block.add_unchecked(name, value.as_bytes());
+        }
+        for (name, value) in self.headers_base64.iter().flatten() {
+            block.add_unchecked(name, &BASE64.decode(value).unwrap_or_default());
+        }
+        block
     }
 
     /// The body as it was published. `None` if the answer has no valid one.

@@ -106,12 +106,13 @@ impl Watch {
             (Tally::default(), Vec::new(), Vec::new(), Vec::new());
         // Unfinished messages: of the events, and of the other topics that are copied. Then all that a replica has to have.
         let (mut events, mut copied, mut backlog) = (0, 0, 0);
-        let parts = self.parts();
+        let (parts, policies) = (self.parts(), self.broker.policies());
         for topic in parts.values().flatten() {
             let is_own = !topic.key().is_replica();
             let mut uncounted = Vec::new();
             let tally = Tally::of(topic, if is_own { &mut sizes } else { &mut uncounted });
-            if tally.has_dead_letters {
+            if tally.has_dead_letters || policies.dead_letter_sources(topic.name().as_str()).next().is_some()
+            {
                 dead_letters.extend(self.dead_letters(topic));
             }
             sums.add(tally.waiting, tally.in_flight, tally.deferred);
@@ -208,11 +209,14 @@ impl Watch {
 
     /// The dead-letter queues of a topic, without those whose letters are on their way to an exchange.
     pub(super) fn dead_letters(&self, topic: &Topic) -> Vec<DeadLetters> {
-        let all = topic.channels();
+        let (all, policies) = (topic.channels(), self.broker.policies());
         let queues = all.iter().filter(|channel| channel.unfinished() > 0).filter_map(|channel| {
-            let source = source_channel(channel.name(), all.iter().map(|channel| channel.name()))?;
+            // Moved letters may be of many channels, so they go by the name of the one that has them.
+            let name = channel.name().as_str();
+            let source = source_channel(channel.name(), all.iter().map(|channel| channel.name()))
+                .or_else(|| policies.letters_moved_to(topic.name().as_str(), name).map(|_| name))?;
             let figures = &self.channel_row(channel);
-            (figures.unfinished() > figures.in_transit).then(|| DeadLetters {
+            (figures.letters() > 0).then(|| DeadLetters {
                 channel: source.to_owned(),
                 topic: topic.name().to_string(),
                 held_in: figures.channel.clone(),
@@ -228,7 +232,7 @@ impl Watch {
     fn old_dead_letters(&self, number: u64, row: &ChannelRow) -> u64 {
         let (charts, now_ms) = (self.charts.lock(), self.now_ms());
         // Those that were there when the node started are old, unless something says otherwise.
-        let were_old = row.dead_ms > Some(millis(NEW)) && !self.inherited.lock().contains(&number);
+        let were_old = row.dead_for_ms() > Some(millis(NEW)) && !self.inherited.lock().contains(&number);
         let ago = if were_old { charts.age_ms(now_ms).min(millis(NEW)) } else { millis(NEW) };
         charts.depth_at(number, now_ms.saturating_sub(ago) / STEP_MS, row.unfinished()).unwrap_or(0)
     }

@@ -166,7 +166,8 @@ impl Watch {
             && stats.deferred_count == 0
             && dead_ms <= Some(TRANSIT_MAX)
             && source_of(channel).is_some_and(|source| self.has_exchange(channel, source));
-        let expires_to_exchange = self.expires_to_exchange(channel);
+        let (topic, name) = (channel.topic_key().name().as_str(), channel.name().as_str());
+        let policies = self.broker.policies();
         let charts = self.charts.lock();
         let (finished_lately, failed_lately) = self.answered(&charts, &rates, number);
         ChannelRow {
@@ -200,7 +201,8 @@ impl Watch {
             died: died.into_iter().map(|cause| cause.name().to_owned()).collect(),
             dead_ms,
             in_transit: if is_in_transit { letters } else { 0 },
-            expires_to_exchange,
+            expires_to_exchange: self.has_exchange(channel, name) && policies.expires_to_dead(topic, name),
+            gets_letters: policies.letters_moved_to(topic, name),
             detail: self.drops(channel),
             local: LocalChannel { stats, ..LocalChannel::default() },
             ..ChannelRow::default()
@@ -219,10 +221,8 @@ impl Watch {
     /// A channel's clients, without relays, and without those that the node runs for AMQP or to move dead letters.
     pub(super) fn direct_clients(&self, channel: &Channel) -> impl Iterator<Item = ClientStats> {
         let topic = channel.topic_key().name();
-        let has_mover = source_of(channel).is_some_and(|source| {
-            self.has_exchange(channel, source)
-                || self.broker.policies().dead_to(topic.as_str(), source).is_some()
-        });
+        let has_mover =
+            source_of(channel).is_some_and(|source| self.broker.policies().has_move(topic.as_str(), source));
         // A mover pulls through the same client as workers.
         let queue = || Queue { topic: topic.clone(), channel: channel.name().clone() };
         let only_moves = has_mover && self.callers.rows(Some(queue())).is_empty();
@@ -234,12 +234,6 @@ impl Watch {
     fn has_exchange(&self, beside: &Channel, name: &str) -> bool {
         let topic = beside.topic_key().name().as_str();
         name == amqp::CHANNEL && self.broker.policies().text(topic, name, AMQP_DEAD_LETTERS).is_some()
-    }
-
-    fn expires_to_exchange(&self, channel: &Channel) -> bool {
-        let (topic, name) = (channel.topic_key().name().as_str(), channel.name().as_str());
-        self.has_exchange(channel, name)
-            && self.broker.policies().text(topic, name, "expire").is_some_and(|it| it.ends_with(" dead"))
     }
 
     /// The queue at which AMQP's consumers of a channel are listed. In a failover, only this node's own log has them.

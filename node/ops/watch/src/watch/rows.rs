@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use bruit_broker::{ChannelStats, TopicStats};
 use bruit_cluster::ask::At;
 use bruit_delivery::client::ClientStats;
+use bruit_policy::moves::Letters;
 use bruit_relay::LinkReport;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeSeq};
 
@@ -101,6 +102,17 @@ pub struct ChannelRow {
     /// Whether it is a queue of AMQP whose messages expire into a dead-letter exchange.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub expires_to_exchange: bool,
+    /// The dead letters that other queues move to it, if any do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gets_letters: Option<Letters>,
+    /// The queues to which its own move. Only in a response about one topic.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub moves_to: Vec<Holder>,
+    /// For the web UI: what [`letters`](Self::letters) and [`is_delay_queue`](Self::is_delay_queue) say of a sum.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub dead_letters: u64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_delays: bool,
     #[serde(deserialize_with = "known_trouble")]
     pub trouble: Option<Trouble>,
     /// Whether messages wait for those of an earlier home of the topic.
@@ -134,6 +146,15 @@ pub struct ChannelRow {
     pub nodes: Vec<At<Self>>,
     #[serde(skip)]
     pub local: LocalChannel,
+}
+
+/// A queue to which the dead letters of a channel move.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Holder {
+    /// `TOPIC/CHANNEL`
+    pub queue: String,
+    /// The condition that selects them there.
+    pub only: String,
 }
 
 /// The part of a topic's row that is neither sent to other nodes nor summed. So its counters do not jump when this node takes
@@ -439,6 +460,7 @@ impl ChannelRow {
         self.dead_ms = self.dead_ms.max(other.dead_ms);
         self.in_transit += other.in_transit;
         self.expires_to_exchange |= other.expires_to_exchange;
+        self.gets_letters = self.gets_letters.max(other.gets_letters);
         self.nodes.extend(other.nodes);
 
         let ChannelDetail { dropped_by, screen } = other.detail.unwrap_or_default();
@@ -510,14 +532,6 @@ impl ChannelRow {
 
     pub(crate) fn clients(&self) -> &[ClientRow] {
         self.screen().map_or(&[], |detail| &detail.clients)
-    }
-
-    /// Whether its messages only pass through to a dead-letter exchange, so that nobody has to read them. A queue that has
-    /// had consumers is no delay queue, and misses them.
-    pub const fn is_passage(&self) -> bool {
-        let is_delay_queue =
-            self.expires_to_exchange && self.consumers == 0 && (self.idle_ms.is_none() || self.is_young);
-        is_delay_queue || (self.in_transit > 0 && self.in_transit >= self.unfinished())
     }
 
     /// Messages that no consumer has finished.

@@ -2,7 +2,6 @@
 
 use bruit_broker::millis;
 use bruit_config::Alarms;
-use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_policy::Policies;
 
 use super::{
@@ -29,6 +28,7 @@ impl TopicRow {
         let waits = Vec::from_iter(self.channels.iter().map(|channel| Wait::of(self, channel)));
         for (channel, wait) in self.channels.iter_mut().zip(waits) {
             channel.wait = wait;
+            (channel.dead_letters, channel.only_delays) = (channel.letters(), channel.is_delay_queue());
             channel.trouble = trouble(alarms, channel).filter(|_| !self.paused);
             let is_consumed = channel.served_ms.is_some() && !self.paused && !channel.paused;
             // In a fleet, some broadcast worker has always just started.
@@ -42,8 +42,7 @@ impl TopicRow {
 }
 
 pub(super) fn trouble(alarms: &Alarms, row: &ChannelRow) -> Option<Trouble> {
-    // Dead letters and delay queues are not expected to have a consumer.
-    if row.paused || is_dead_letter_channel(&row.channel) || row.is_passage() || row.unfinished() == 0 {
+    if row.paused || row.needs_no_consumer() || row.unfinished() == 0 {
         return None;
     }
     // A node sums the broadcast channels that it has found sound.

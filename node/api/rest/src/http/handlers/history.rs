@@ -5,10 +5,11 @@ use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
+use bruit_pull::Queue;
 use bruit_queues::{
     Among, Reader,
     messages::{
-        change::{Change, Verb},
+        change::{Change, Outcome, Verb},
         message::MESSAGES_MAX,
         peek::{Peek, STATES},
         selection::{Selection, SelectionInput},
@@ -113,6 +114,8 @@ async fn change(call: Call, verb: Verb) -> Answer {
     let mut result = if verb == Verb::Promote && call.query.flag("retrying", false) {
         which.push_str(" waiting for a retry");
         call.queues().promote_retries(call.reach(), change.target, change.dry).await?
+    } else if change.out_of.is_some() && change.out_of == change.target.channel {
+        return_letters(&call, &change).await?
     } else {
         call.queues().change_messages(call.reach(), &change).await?
     };
@@ -125,6 +128,22 @@ async fn change(call: Call, verb: Verb) -> Answer {
     let mut response = reply::json(&Echoed { result, period });
     response.extensions_mut().insert(Touched { messages, which });
     Ok(response)
+}
+
+/// Moved dead letters are published anew, so their way back takes the rights of a move.
+async fn return_letters(call: &Call, change: &Change) -> Result<Outcome, ApiError> {
+    let (topic, channel) = (change.target.topic.as_str(), change.out_of.as_ref().map(ChannelName::as_str));
+    let may_return = |source: &Queue| {
+        call.require(|reader| reader.check_passing_on(topic, channel, source.topic.as_str()))
+            .map_err(|error| error.why())
+    };
+    let mut outcome = call.queues().return_letters(call.reach(), change, &may_return).await?;
+    if let Some(team) = call.team() {
+        let is_shown = |name: &str| name.split('/').next().is_some_and(|topic| team.manages_part_of(topic));
+        let shown = |name: String| if is_shown(&name) { name } else { OTHERS.to_owned() };
+        outcome.shared_with = outcome.shared_with.into_iter().map(shown).collect();
+    }
+    Ok(outcome)
 }
 
 /// Fail if a change would tell a token of messages that it may not read. A count of those with some content does, dry or not.
@@ -155,9 +174,6 @@ fn parse_change(call: &Call, verb: Verb) -> Result<(Change, Period), ApiError> {
         .map(|name| ChannelName::new(&name))
         .transpose();
     let out_of = out_of.map_err(|error| ApiError::invalid(format!("out_of: {error}")))?;
-    if out_of.is_some() && out_of == target.channel {
-        return Err(ApiError::bad("a channel cannot hand messages over to itself"));
-    }
     if verb == Verb::Cancel && target.selection.is_everything() {
         return Err(ApiError::bad(
             "say which scheduled messages to cancel, such as id=ID, or to=now for all",

@@ -71,6 +71,8 @@ async fn own_queues(call: &Call, topic: Option<&String>) -> Response {
 
 /// The queues of the mesh, and what the nodes that are away were last known to hold.
 async fn all_queues(call: &Call, topic: Option<String>) -> Answer {
+    // Finding them takes too long for each of all topics.
+    let names_holders = topic.is_some().then(|| Arc::clone(&call.state.front.queues));
     let Survey { sums, mut missing, .. } = call.queues().survey(topic).await?;
     let team = call.team();
     let is_shown = move |row: &TopicRow| team.as_ref().is_none_or(|team| team.manages_part_of(&row.topic));
@@ -83,6 +85,7 @@ async fn all_queues(call: &Call, topic: Option<String>) -> Answer {
     let rows = stream::unfold(sums, |mut sums| async { Some((sums.next().await?, sums)) });
     let rows = rows.filter(move |row| ready(is_shown(row))).map(move |mut row| {
         row.diagnose(&config.alarms, &policies);
+        names_holders.iter().for_each(|queues| queues.name_holders(&mut row));
         row
     });
 
