@@ -69,7 +69,7 @@ await run(async () => {
   console.log('it outlasts its node and its cookie, and keeps the count')
   await shows(page, '.tile', /^callstoday1,234/)
   const counted = async (host) => {
-    const { counts } = (await host.get('ui/data?queues=calls&again=1', ADMIN)).tiles.queues.calls
+    const { counts } = (await host.get('ui/data?queues=calls&fresh=1', ADMIN)).tiles.queues.calls
     return Object.values(counts).reduce((sum, count) => sum + count, 0)
   }
   // A node reports the count of another only once that is silent.
