@@ -151,12 +151,16 @@ impl Nemesis {
         }
     }
 
-    /// Whether the program's next kill has a moment that it has not met.
-    pub(super) fn check_kill(&self) -> Result<(), Skipped> {
+    /// Whether a kill has a moment that the program has not met. Only the last one of `jobs` may lack that.
+    pub(super) fn check_kill(&self, strike: &Strike<'_>) -> Result<(), Skipped> {
+        let faults = self.board.plan.schedule(self.seed);
+        let last = faults.iter().rposition(|it| it.target == Target::Program && self.is_drawn_by_jobs(it));
         let outside = &self.board.ledger.lock().outside;
-        let is_at_ok = outside.kills.len() == TURNS - 1;
-        (outside.has_published || !is_at_ok)
-            .ok_or_else(|| "it aims at an OK, and the program does not publish".to_owned())
+        let is_at_ok = last == Some(strike.position) && outside.kills.len() % TURNS == TURNS - 1;
+        if is_at_ok && !outside.has_published {
+            return Err("it aims at an OK, and the program does not publish".to_owned());
+        }
+        Ok(())
     }
 
     /// Let the program finish the jobs that its stops have interrupted. A stop costs every job in flight an attempt, not only

@@ -74,10 +74,8 @@ impl Nemesis {
         if is_restart && self.is_drawn_by_jobs(&strike.fault) {
             self.check_deploy()?;
         }
-        if !is_restart && self.is_drawn_by_jobs(&strike.fault) {
-            self.check_kill()?;
-        }
         if self.is_of_jobs() {
+            self.check_kill(strike)?;
             self.await_start(strike).await?;
             self.await_retries(strike).await;
         }

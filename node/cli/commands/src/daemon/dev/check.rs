@@ -63,11 +63,14 @@ impl<'a> Check<'a> {
 
         // A channel without a consumer has no work to miss.
         let left = report.channels.values().filter(|it| it.finished > 0).map(|it| it.left).sum();
+        let remedy = match report.failed.contains(&"left") {
+            true => "give the plan a longer settle",
+            false => "check only the messages with finished_by",
+        };
         let advice = match left {
             0 => String::new(),
             _ => format!(
-                "\nIt ran with {} unfinished. If that is the cause, check only those with finished_by, or give the plan \
-                 a longer settle",
+                "\nIt ran with {} unfinished. If that is the cause, {remedy}",
                 counted(left, "message")
             ),
         };
