@@ -116,7 +116,7 @@ function cell({ host, x, y }, view, isTabStop) {
 const verbs = { copy: 'copies', deliver: 'delivers' }
 const said = ({ kind, rate: perSecond, left }) => (kind === 'serve' ? `${count(left)} left` : [verbs[kind], perSecond != null && rate(perSecond)].filter(Boolean).join(' '))
 
-/** The lines come first, so that none crosses out a label. */
+/** The lines come first, so that none crosses out a label. A failover's label lies on top. */
 function arrows(ways) {
   const line = ({ kind, from, to, points }) => {
     const [before, tip] = points.slice(-2)
@@ -134,7 +134,7 @@ function arrows(ways) {
     const y = way.label.y - (way.kind === 'serve' ? 17 : 0)
     return h(`g.label.${way.kind}`, { class: way.kind === 'serve' && way.from.host.gravity, transform: `translate(${way.label.x} ${y})` }, h('rect', { x: -width / 2, y: -8, width, height: 16, rx: 8 }), h('text', { y: 4 }, said(way)))
   }
-  return [h('g', ways.map(line)), h('g', ways.map(label))]
+  return [h('g', ways.map(line)), h('g', ways.toReversed().map(label))]
 }
 
 /** The arrows for the largest `links` between `boxes`, and how many links have none. */
