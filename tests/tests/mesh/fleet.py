@@ -374,8 +374,8 @@ class DeadHost(Hosts):
         self.call(*hub, BRUIT, "channel", "create", "presence", "pbx")
         nodes[1].crash()
 
-        self.doctor_says(hub, "`bruit members --forget pbx:4151`")
-        self.assertEqual(self.ask(hub, "/mesh/forget?node=pbx:4151", "-d", ""), {"channels": []})
+        name = until("the doctor names it", lambda: re.search("`bruit members --forget ([^`]*)`", self.doctor(hub)), every=0.5)[1]
+        self.assertEqual(self.ask(hub, f"/mesh/forget?node={name}", "-d", ""), {"channels": []})
 
 
 class Statsd(Hosts):
