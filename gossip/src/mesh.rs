@@ -20,6 +20,7 @@ mod outdated;
 mod policies;
 mod pushes;
 mod roll_call;
+mod sign_outs;
 mod slowness;
 mod spread;
 mod suspect;

@@ -273,18 +273,6 @@ impl Mesh {
         self.spur(now);
     }
 
-    /// Whether a session of the web UI was ended, at any node.
-    #[must_use]
-    pub fn has_signed_out(&self, session: &[u8; 16]) -> bool {
-        self.catalogue.has_signed_out(session)
-    }
-
-    /// Write that down, and tell the others. Return the news, or `None` if there is no room for it.
-    pub fn note_sign_out(&mut self, now: Now, session: &[u8; 16]) -> Option<Excerpt> {
-        let written = self.catalogue.write_sign_out(now, session)?;
-        self.tell_written(now, vec![written])
-    }
-
     /// Say that this node has handed over its messages, and have it forgotten once it has left.
     pub(super) fn retire(&mut self, now: Now) {
         let notes = self.catalogue.note_retired(now, &self.me);
