@@ -66,4 +66,9 @@ await run(async () => {
     assert.ok(x + width <= 390 - 12, `${name} is cut off`)
   }
   await examine(page, 'policies-phone')
+
+  await post('mesh/drain')
+  await post('mesh/leave?for_good=1')
+  await visit(`mesh/${(await (await fetch(`http://${http}/ui/data`)).json()).node}`)
+  await shows(page, '.drain', /^Drained.*has left the mesh/)
 })
