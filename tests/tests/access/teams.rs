@@ -180,6 +180,9 @@ fn moved_dead_letters_go_back_only_for_a_token_that_may_publish_there() {
     let count = |request: &str| teams.ask("root", request).json()["done"][0]["messages"].clone();
     wait::until("it has moved", || count(&format!("{redrive}&dry=true")) == 1);
     assert_eq!(["pay", "shop"].map(|token| teams.status(token, redrive)), [403; 2]);
+    let node = format!("--node={}", teams.node.http_address());
+    let listed = bruit_with(&["dead", "shop.a/work", &node], &[("BRUIT_TOKEN", "shop")], b"");
+    assert!(listed.code == Some(4) && listed.stderr.contains("in pay.a/work are left out"), "{listed:?}");
     assert_eq!(count(redrive), 1);
 }
 

@@ -126,10 +126,11 @@ pub async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
             let (http, selection) = (args.buffer.http(node).await?, selector.read()?);
             let (own, dead) = both(&http, channel).await?;
             let places = Places::of(&http, channel, &dead, &selection).await?;
-            let mut code = ExitCode::SUCCESS;
+            let mut code = places.code;
             if let Some(moved) = places.only_moved()? {
                 if error.is_none() && into.is_none() {
-                    code = moved.redrive(&http, *rate, Confirmation { dry_run: *dry_run, yes: *yes }).await?;
+                    let careful = Confirmation { dry_run: *dry_run, yes: *yes };
+                    code = worse(code, moved.redrive(&http, *rate, careful).await?);
                 } else {
                     let why = format!("--error and --into do not apply to the letters in {}", moved.queue);
                     anyhow::ensure!(places.is_dead_meant, "{why}: select them with --only");
@@ -152,7 +153,7 @@ pub async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
                     .chunks(IDS_AT_ONCE)
                     .map(|ids| Selection { ids: Some(ids.to_vec()), ..selection.clone() }),
             );
-            let code = history::redeliver(&http, &target, &parts, *rate, *dry_run, &more).await?;
+            code = worse(code, history::redeliver(&http, &target, &parts, *rate, *dry_run, &more).await?);
             Ok(tell_missing(&found).unwrap_or(code))
         }
         Some(Action::Purge { channel, selector, dry_run, yes, node }) => {
@@ -161,7 +162,7 @@ pub async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
             let places = Places::of(&http, channel, &dead, &selection).await?;
             let dead = QueueName::new(&channel.topic, Some(&dead));
             let moved = places.only_moved()?.map(|it| (&it.queue, &it.selection));
-            let mut code = ExitCode::SUCCESS;
+            let mut code = places.code;
             for (queue, selection) in
                 places.is_dead_meant.then_some((&dead, &selection)).into_iter().chain(moved)
             {
@@ -229,9 +230,11 @@ async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<Exi
     let (shown, none) =
         if args.retrying { (&own, "no errors of retries\n") } else { (&dead, "no dead letters\n") };
     let (mut document, found) = error_groups(&http, &QueueName::new(&channel.topic, Some(shown))).await?;
-    let mut moved = Vec::new();
+    let (mut moved, mut code) = (Vec::new(), ExitCode::SUCCESS);
     if !args.retrying {
-        for it in Places::of(&http, channel, &dead, &Selection::default()).await?.moved {
+        let places = Places::of(&http, channel, &dead, &Selection::default()).await?;
+        code = places.code;
+        for it in places.moved {
             document["moved"][it.queue.to_string()] = it.count.into();
             moved.push((it.count, format!("(moved to {})", it.queue)));
         }
@@ -253,7 +256,7 @@ async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<Exi
         let width = most.to_string().len();
         rows.iter().map(|(count, error)| format!("{count:>width$}  {}\n", table::printable(error))).collect()
     })?;
-    Ok(tell_missing(&found).unwrap_or(ExitCode::SUCCESS))
+    Ok(tell_missing(&found).unwrap_or(code))
 }
 
 async fn list(args: &DeadArgs) -> anyhow::Result<ExitCode> {

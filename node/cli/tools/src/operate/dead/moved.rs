@@ -23,6 +23,8 @@ pub(super) struct Places {
     /// Whether its `.dead` channel is among them. It is if there is no other.
     pub(super) is_dead_meant: bool,
     pub(super) moved: Vec<Moved>,
+    /// Whether a queue could not be looked into, as an exit code.
+    pub(super) code: ExitCode,
 }
 
 /// Some dead letters in the queue to which they were moved.
@@ -60,14 +62,20 @@ impl Places {
             }
         }
 
-        let mut moved = Vec::new();
+        let (mut moved, mut code) = (Vec::new(), ExitCode::SUCCESS);
         for (queue, selection) in candidates {
-            let count = history::count(http, &queue, &selection).await?;
-            moved.extend((count > 0).then_some(Moved { queue, selection, count }));
+            match history::count(http, &queue, &selection).await {
+                Ok(count) => moved.extend((count > 0).then_some(Moved { queue, selection, count })),
+                // That queue may be another team's, which must not keep this one from the letters that have stayed.
+                Err(why) => {
+                    remark!("bruit: the dead letters in {queue} are left out: {why:#}");
+                    code = ExitCode::from(IN_PART);
+                }
+            }
         }
         let is_dead_meant =
             moved.is_empty() || !known.missing.is_empty() || row(dead).is_some_and(|it| it.unfinished() > 0);
-        Ok(Self { is_dead_meant, moved })
+        Ok(Self { is_dead_meant, moved, code })
     }
 
     /// The queue to act on. Several may each have a copy of the same letters, so the user has to choose.
