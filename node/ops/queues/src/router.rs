@@ -46,7 +46,7 @@ use bruit_policy::TARGETS_MAX;
 use bruit_wire::{TopicName, amqp, nsq::Content};
 
 use self::{
-    exclusive::Links,
+    exclusive::{Age, Links},
     handover::Handovers,
     late::LateWork,
     marks::Marks,
@@ -229,7 +229,7 @@ impl PublishRouter {
             let parts = [(node, vec![(queue.clone(), all)])].into();
             self.hand_over(
                 parts,
-                (messages, Duration::ZERO),
+                (messages, Age::exactly(Duration::ZERO)),
                 pipeline.as_deref().map(|it| &it.signal),
                 &mut pending,
             );
@@ -268,7 +268,12 @@ impl PublishRouter {
         pending.has_one_target = plan.targets == Some(plan.for_nodes.len() + 1);
         pending.published.unrouted = std::mem::take(&mut plan.unrouted);
         let signal = pipeline.as_deref().map(|it| &it.signal);
-        self.hand_over(std::mem::take(&mut plan.for_nodes), (messages, Duration::ZERO), signal, &mut pending);
+        self.hand_over(
+            std::mem::take(&mut plan.for_nodes),
+            (messages, Age::exactly(Duration::ZERO)),
+            signal,
+            &mut pending,
+        );
 
         if plan.parts.iter().any(Part::has_home) || pipeline.as_deref().is_some_and(Pipeline::is_busy) {
             pending.forwarded = Some(self.spawn_steps(plan, messages, timestamp, pipeline));

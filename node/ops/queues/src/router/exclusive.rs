@@ -56,20 +56,23 @@ struct Exchange {
 /// How long ago a message was published.
 #[derive(Clone, Copy)]
 pub(super) struct Age {
-    least: Duration,
-    greatest: Duration,
+    pub(super) least: Duration,
+    pub(super) greatest: Duration,
 }
 
 impl Age {
-    /// A message that was held up for longer is one of a batch that spans this much.
-    const STEP: Duration = Duration::from_secs(1);
-    /// A message that seems to be younger was not held up: that may be a mere difference of clocks.
+    /// A request that seems to have been under way for less was not held up: that may be a mere difference of clocks.
     const PROMPT: Duration = Duration::from_millis(250);
 
-    /// From what its node has `told`, and for how long that seems to have been `under_way`.
-    pub(super) fn of(told: Duration, under_way: Duration) -> Self {
-        let sum = told.saturating_add(under_way);
-        Self { least: told, greatest: if sum < Self::PROMPT { told } else { sum.saturating_add(Self::STEP) } }
+    pub(super) const fn exactly(age: Duration) -> Self {
+        Self { least: age, greatest: age }
+    }
+
+    /// The age on arrival, if a request seems to have been `under_way` for so long.
+    pub(super) fn after(self, under_way: Duration) -> Self {
+        let added =
+            if under_way < Self::PROMPT { Duration::ZERO } else { under_way.saturating_add(Self::PROMPT) };
+        Self { greatest: self.greatest.saturating_add(added), ..self }
     }
 }
 
@@ -278,7 +281,7 @@ impl PublishRouter {
     /// End the queues that may have wanted a message of a target, which was published `age` ago and is gone.
     pub(super) fn note_gap(&self, target: &TopicName, age: Duration, why: &str) {
         let (view, now) = (self.mesh.view(), self.broker.clock().mesh_ms());
-        let age = Age::of(age, Duration::ZERO);
+        let age = Age::exactly(age);
         let all = self.links.0.lock().get(target).map(|it| it.all.clone()).unwrap_or_default();
         all.iter().filter(|it| it.0.is_owed(&view, now, age)).for_each(|it| (it.0.on_gap)(why));
     }

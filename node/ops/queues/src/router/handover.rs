@@ -82,6 +82,8 @@ struct Outbox {
 struct Waiting {
     number: u64,
     published_at: Instant,
+    /// By how much earlier that may have been.
+    doubt: Duration,
     targets: Targets,
     messages: Arc<Owned>,
     respond: Option<oneshot::Sender<Outcome>>,
@@ -108,6 +110,7 @@ struct Request {
 struct Publish {
     serial: Serial,
     age: u64,
+    doubt: u64,
     targets: Targets,
     messages: Arc<Owned>,
 }
@@ -155,6 +158,7 @@ impl Outbox {
         let publishes = fitting.map(|it| Publish {
             serial: Serial { start, number: it.number },
             age: millis(it.published_at.elapsed()),
+            doubt: millis(it.doubt),
             targets: it.targets.clone(),
             messages: Arc::clone(&it.messages),
         });
@@ -192,12 +196,12 @@ impl PublishRouter {
     pub(super) fn hand_over(
         self: &Arc<Self>,
         mut parts: BTreeMap<NodeId, Targets>,
-        (messages, age): (&[Message<'_>], Duration),
+        (messages, age): (&[Message<'_>], Age),
         signal: Option<&Arc<bruit_delivery::Signal>>,
         pending: &mut Pending,
     ) {
         if let Some(targets) = parts.remove(&self.mesh.node_id()) {
-            let received = self.receive(&targets, messages, Age::of(age, Duration::ZERO), signal);
+            let received = self.receive(&targets, messages, age, signal);
             pending.tickets.extend(received.tickets);
             pending.note_taken(received.refused.map_or(Ok(received.taken), Err));
         }
@@ -212,7 +216,7 @@ impl PublishRouter {
             return pending.note_taken(Err(Refused::Failed(why.into())));
         }
         let (view, now) = (self.mesh.view(), Instant::now());
-        let published_at = now.checked_sub(age).unwrap_or(now);
+        let published_at = now.checked_sub(age.least).unwrap_or(now);
         pending.handed_bytes = messages.bytes();
         let mut sending = self.handovers.sending.lock();
         sending.count += 1;
@@ -226,6 +230,7 @@ impl PublishRouter {
             let waiting = Waiting {
                 number,
                 published_at,
+                doubt: age.greatest.saturating_sub(age.least),
                 targets,
                 messages: Arc::clone(&messages),
                 respond: Some(respond),
@@ -328,8 +333,9 @@ impl PublishRouter {
         }
 
         let (mut tickets, mut response) = (BTreeSet::new(), Response::new());
-        for Publish { serial, age, targets, messages } in &publishes {
-            let (messages, age) = (messages.messages(), Age::of(Duration::from_millis(*age), under_way));
+        for Publish { serial, age, doubt, targets, messages } in &publishes {
+            let [least, greatest] = [*age, age.saturating_add(*doubt)].map(Duration::from_millis);
+            let (messages, age) = (messages.messages(), Age { least, greatest }.after(under_way));
             let received = match self.is_new(from, *serial) {
                 true => self.receive(targets, &messages, age, None),
                 false => self.receive_again(targets, &messages, age),
@@ -374,8 +380,14 @@ mod tests {
         let (respond, response) = oneshot::channel();
         let messages = Arc::new(Owned::of(&[(vec![0; bytes][..].into(), Duration::ZERO)]));
         let targets = vec![(target(name), vec![0])];
-        let waiting =
-            Waiting { number, published_at: Instant::now(), targets, messages, respond: Some(respond) };
+        let waiting = Waiting {
+            number,
+            published_at: Instant::now(),
+            doubt: Duration::ZERO,
+            targets,
+            messages,
+            respond: Some(respond),
+        };
         outbox.bytes += waiting.bytes();
         outbox.waiting.push_back(waiting);
         response

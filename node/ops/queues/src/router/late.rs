@@ -28,7 +28,7 @@ use bruit_gossip::Name;
 use bruit_journal::{admission::Refused, ranges::RangeSet};
 use bruit_policy::{Policies, Policy, Route, amqp::former::FormerBinding};
 use bruit_wire::{
-    MeshMs, TopicName,
+    MeshMs, TopicName, WallMs,
     amqp::{self, Kind},
     nsq::{Content, MessageView},
 };
@@ -41,6 +41,7 @@ use tokio::{
 
 use super::{
     Message, Pending, PublishRouter,
+    exclusive::Age,
     marks::{KEPT, Marks},
     owned::Owned,
     plan::{Plan, stores, take_for_nodes, unrouted},
@@ -371,18 +372,22 @@ impl PublishRouter {
         self.take_steps(&parts, messages, Admit::Owed, InLine::default()).await?;
         // Waiting keeps a long backlog out of memory. An exclusive queue that is full just misses them.
         let mut handed = Pending::default();
-        self.hand_over(for_nodes, (messages, self.least_age(latest)), None, &mut handed);
+        self.hand_over(for_nodes, (messages, self.age(latest)), None, &mut handed);
         let _ = handed.durable(&self.broker).await;
 
         Ok((parts.iter().map(|part| part.indexes.len()).sum(), routed))
     }
 
-    /// How old a message with this timestamp is at least, however the wall clock has been set since.
-    fn least_age(&self, timestamp: i64) -> Duration {
+    /// How old the messages of a batch are whose `latest` has this timestamp, however the wall clock has been set since.
+    fn age(&self, latest: i64) -> Age {
         let clock = self.broker.clock();
         clock.notice_steps();
-        let by_wall = (clock.timestamp().saturating_sub(timestamp).max(0) / 1_000_000).unsigned_abs();
-        Duration::from_millis(by_wall.saturating_sub(clock.set_forward_within(by_wall)).min(clock.now()))
+        let by_wall = (clock.timestamp().saturating_sub(latest).max(0) / 1_000_000).unsigned_abs();
+        let least = by_wall.saturating_sub(clock.set_forward_within(by_wall)).min(clock.now());
+        // A batch has the messages of one second.
+        let earliest = WallMs((latest.max(0) / 1_000_000_000).unsigned_abs() * 1000);
+        let greatest = clock.highest_stamp_at(clock.mesh_ms()).since(earliest).max(least);
+        Age { least: Duration::from_millis(least), greatest: Duration::from_millis(greatest) }
     }
 
     /// Route the publishes in memory that have missed the `latest` routes, and forget those that are old.
