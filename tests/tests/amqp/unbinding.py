@@ -5,7 +5,7 @@ import time
 import unittest
 
 from amqp_case import AmqpCase, bodies, bound_queue, new_exchange, new_queue, wait_until_whole
-from harness import until
+from harness import BRUIT, until
 
 
 def kept(node):
@@ -69,6 +69,26 @@ class Apart(AmqpCase):
         for node in (binder, publisher):
             until("the topics are gone", lambda: not {"amq.x.deleted", "amq.x.auto-delete"} & set(node.get("/topics")["topics"]))  # noqa: B023
 
+    def test_a_node_that_retires_before_it_hears_of_a_binding_is_reported(self):
+        binder, *others = self.mesh(3)
+        channel = self.channel(binder)
+        exchange, queue = new_exchange(channel, "fanout"), new_queue(channel)
+        for node in others:
+            node.crash()
+        until("both are down", lambda: [it["state"] for it in binder.get("/mesh/members")["members"]].count("down") == 2)
+        channel.call("queue.bind", queue=queue, exchange=exchange)
+        binder.send_signal(signal.SIGSTOP)
+
+        retiring, stays = map(self.again, others)
+        stays.post(f"/mesh/join?peer={retiring.gossip}")
+        publisher = self.channel(retiring)
+        confirm(publisher, "", b"owed", exchange=new_exchange(publisher, "fanout", name=exchange))
+        self.call(BRUIT, "drain", "--wait", f"--node={retiring.http}")
+        retiring.stop()
+        binder.send_signal(signal.SIGCONT)
+        binder.post(f"/mesh/join?peer={stays.gossip}")
+        until("it is reported", lambda: "routes_missed" in str(binder.get("/events")))
+
 
 class Together(AmqpCase):
     def test_a_whole_mesh_keeps_nothing_and_a_member_that_is_away_repeats_nothing(self):
@@ -90,6 +110,15 @@ class Together(AmqpCase):
         nodes[2].post(f"/mesh/join?peer={nodes[0].gossip}")
         until("nothing is kept", lambda: not kept(nodes[0]), timeout=120)
         self.assertEqual(bodies(here.take_all(queue)), [b"bound"])
+
+    def test_a_node_that_has_heard_of_a_binding_retires_without_a_report(self):
+        binder, retiring, _ = self.mesh(3)
+        channel = self.channel(binder)
+        bound_queue(channel, new_exchange(channel, "fanout"))
+        self.call(BRUIT, "drain", "--wait", f"--node={retiring.http}")
+        until("it has gone", lambda: len(binder.get("/mesh/members")["members"]) == 2)
+        time.sleep(1)
+        self.assertNotIn("routes_missed", str(binder.get("/events")))
 
     def test_an_exclusive_queue_gets_what_was_held_up_but_nothing_later(self):
         nodes = self.mesh(3)

@@ -81,7 +81,7 @@ pub(crate) struct Changes {
     // Policies.
     pub(crate) route_changes: Mutex<PolicyChanges>,
     pub(crate) drop_changes: Mutex<PolicyChanges>,
-    untold: Mutex<Untold>,
+    pub(crate) untold: Mutex<Untold>,
     /// Told when that has got an entry.
     has_untold: Notify,
 

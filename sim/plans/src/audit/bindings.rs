@@ -149,9 +149,16 @@ impl Judged<'_> {
     fn is_lost_unheard(&self, bind: &Operation, publish: &Confirmed) -> bool {
         let Self { schedule, .. } = *self;
         let heard = schedule.ledger.heard_by(bind);
-        // A drain waits for the routes that its node has missed, but passes on only what it was asked itself.
+        // A drain waits for the routes that its node has missed, and for the mesh while that is cut off alone.
+        let others = || (0..schedule.plan.nodes.len()).filter(|it| *it != publish.node);
+        let isolates = |fault: &Fault| {
+            fault.kind == Kind::Partition && others().all(|other| hinders(fault, [publish.node, other]))
+        };
+        let drain_waits = schedule.any(&(publish.sent..=heard), isolates);
         let takes_publish = |fault: &Fault| {
-            fault.kind.harms_disk() && fault.kind != Kind::Drain && fault.nodes().contains(&publish.node)
+            fault.kind.harms_disk()
+                && !(fault.kind == Kind::Drain && drain_waits)
+                && fault.nodes().contains(&publish.node)
         };
         publish.sent <= heard
             && publish.node != bind.node

@@ -108,6 +108,13 @@ impl Untold {
         Subject { names, end: self.next, awaited }
     }
 
+    /// The policies with a change of which a member has not been told, each with the stamp of the first.
+    pub(crate) fn unknown_to(&self, member: NodeId) -> impl Iterator<Item = (&PolicyName, MeshMs)> {
+        self.policies.iter().filter_map(move |(name, changes)| {
+            Some((name, changes.iter().find(|it| !it.told.contains(&member))?.set_ms))
+        })
+    }
+
     /// The changes whose barrier has not reached a member.
     pub(crate) fn missed_by(&mut self, member: NodeId, now: Duration) -> Option<Subject> {
         if self.up_to_date.contains(&member) {

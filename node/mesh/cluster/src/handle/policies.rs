@@ -2,10 +2,10 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use bruit_gossip::PolicyEdit;
-use bruit_policy::Policy;
+use bruit_gossip::{NodeId, PolicyEdit};
+use bruit_policy::{Policy, is_route};
 
-use bruit_wire::TopicName;
+use bruit_wire::{MeshMs, TopicName};
 
 use crate::{
     changes::{
@@ -80,6 +80,13 @@ impl MeshPolicies<'_> {
     pub fn is_late_route(&self, pattern: &str, key: &str) -> bool {
         let list = self.mesh.changes.route_changes.lock();
         list.all().iter().any(|it| it.owed_from.is_some() && it.pattern == pattern && it.key == key)
+    }
+
+    /// The routes that were added at this node and have not reached a member: the pattern, key and stamp of each.
+    pub fn routes_unknown_to(&self, member: NodeId) -> Vec<(String, String, MeshMs)> {
+        let untold = self.mesh.changes.untold.lock();
+        let routes = untold.unknown_to(member).filter(|((_, key), _)| is_route(key));
+        routes.map(|((pattern, key), set_ms)| (pattern.clone(), key.clone(), set_ms)).collect()
     }
 
     /// What can be made up for now. `configured` are the policies in this node's settings.

@@ -98,7 +98,11 @@ impl Watch {
             let id = member.peer.id;
             let is_forgotten =
                 self.mesh.departures().was_written_off(id) && !self.mesh.departures().was_unlisted(id);
-            if self.mesh.departures().has_retired(&member.peer) {
+            let has_retired = self.mesh.departures().has_retired(&member.peer);
+            if has_retired || member.state == MemberState::Left {
+                self.report_own_routes(member);
+            }
+            if has_retired {
                 continue;
             }
             let heir = view.members().iter().find(|other| other.peer.gossip == member.peer.gossip);
@@ -143,13 +147,24 @@ impl Watch {
             view.policies().filter(|it| is_route(&it.key) && it.set_ms.plus(UNNOTICED_MS).0 >= silent_since);
         let missed = recent.filter(|it| topics.iter().any(|topic| is_source(&it.pattern, topic.as_str())));
         let missed = Vec::from_iter(missed.map(|it| format!("{} {}", it.pattern, it.key)));
+        self.report_routes(member, &format!("{} {}", case.host, case.fate), &missed);
+    }
+
+    /// The same for a member that has gone in order. If that was beyond a partition, only the node that made a route can tell.
+    fn report_own_routes(&self, member: &Member) {
+        let untold = self.mesh.policies().routes_unknown_to(member.peer.id).into_iter();
+        let was_running = |set_ms: u64| member.state != MemberState::Left || set_ms < member.since_ms.0;
+        let missed = untold.filter(|(.., set_ms)| was_running(set_ms.0));
+        let missed = Vec::from_iter(missed.map(|(pattern, key, _)| format!("{pattern} {key}")));
+        self.report_routes(member, &format!("{} has gone for good", self.events.name_of(member)), &missed);
+    }
+
+    fn report_routes(&self, member: &Member, story: &str, missed: &[String]) {
         if missed.is_empty() {
             return;
         }
         let text = format!(
-            "{} {}, and may not have heard of {}: {}{}. What it has accepted since may be missing from the targets",
-            case.host,
-            case.fate,
+            "{story}, and may not have heard of {}: {}{}. What it has accepted since may be missing from the targets",
             counted(missed.len() as u64, "route"),
             missed[..missed.len().min(ROUTES_NAMED)].join(", "),
             if missed.len() > ROUTES_NAMED { " and more" } else { "" }

@@ -95,6 +95,9 @@ fn a_lasting_queue_may_miss_only_what_a_node_takes_along_before_it_has_heard_of_
     {
         assert!(!after(fault, 40), "{fault}");
     }
+
+    let beside_a_replica = "'30s partition n2 for 60s', '70s drain n1 for 1s'";
+    assert!(passes(beside_a_replica, lasting(40)) && !passes(beside_a_replica, lasting(10)));
 }
 
 #[test]
