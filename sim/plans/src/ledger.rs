@@ -30,7 +30,7 @@ use crate::{
     fault::{Fault, Kind},
     operations::{Operation, PolicyChange, REJOIN_MS, Subscription, Verb},
     outside::{Outside, key_of},
-    plan::{Plan, Producer, topic_of},
+    plan::{Plan, Producer, is_fifo, topic_of},
     uses::Uses,
 };
 
@@ -311,6 +311,20 @@ impl Ledger {
     pub fn policies_of(&self, queue: &str) -> impl Iterator<Item = &PolicyChange> {
         let (topic, channel) = queue.split_once('/').unwrap_or_default();
         self.policies.iter().filter(move |it| it.policy.is_about(topic, Some(channel)))
+    }
+
+    /// Whether the plan or the program has given a `topic/channel` a policy.
+    pub fn has_policy(&self, plan: &Plan, queue: &str, key: &str) -> bool {
+        plan.policy(queue, key).is_some() || self.policies_of(queue).any(|it| it.policy.key == key)
+    }
+
+    pub fn is_ordered(&self, plan: &Plan, queue: &str) -> bool {
+        is_fifo(topic_of(queue)) || self.has_policy(plan, queue, "order")
+    }
+
+    /// The channels of a topic that have had a consumer.
+    pub fn channels_of(&self, topic: &str) -> impl Iterator<Item = &String> {
+        self.channels.keys().filter(move |queue| topic_of(queue) == topic)
     }
 
     /// Every policy that the plan or a client has asked for.

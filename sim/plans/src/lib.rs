@@ -20,6 +20,7 @@ pub mod holding;
 pub mod id;
 pub mod json;
 pub mod judge;
+mod late_ok;
 pub mod ledger;
 pub mod line;
 pub mod loss;
