@@ -152,6 +152,10 @@ const TESTS: &[(&str, &str)] = &[
         "responses to the web UI that are kept for 2 s",
         "node/api/rest/src/http/ui/data.rs::those_who_ask_the_same",
     ),
+    (
+        "sessions of the web UI that were ended in the last week",
+        "gossip/src/catalogue/sign_outs.rs::sign_outs_are_limited",
+    ),
     ("events that wait to be written", "tests/tests/monitoring/events.rs::events_that_are_not_written"),
     ("open pushes", "http::push_budgets::a_pattern_leaves_descriptors"),
     ("bodies that applications have yet to read", "http::push_budgets::an_application_that_reads_nothing"),

@@ -179,7 +179,7 @@ fn all_nodes_remember_as_the_last_release_does_while_one_runs_it() {
 
     // The status, and the policies that were retracted or unset for good.
     a.catalogue.tick(now(WEEK_MS + MINUTE));
-    assert_eq!((size(&a)[1], a.catalogue.stats().tombstones), (7, 3));
+    assert_eq!((size(&a)[1], a.catalogue.stats().tombstones), (7, UNSETS.len() as u64));
     status(&mut a, WEEK_MS, Capabilities::OWN.to_bytes());
     a.catalogue.tick(now(WEEK_MS + 2 * MINUTE));
     assert_eq!((size(&a)[1], a.catalogue.stats().tombstones), (1, 0));
