@@ -14,6 +14,7 @@ use bruit_broker::{Channel, Topic};
 use bruit_cluster::ask::{INTERACTIVE, NORMAL, QUESTION_MAX};
 use bruit_gossip::{Member, MemberState, Peer, View};
 use bruit_wire::amqp::is_exclusive;
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep_until, timeout};
 
@@ -214,14 +215,20 @@ impl Watch {
         self.ended(&view, &counting).cloned().chain([own]).collect()
     }
 
-    /// Give the counts to other nodes, before this one leaves the mesh.
+    /// Give the counts to other nodes, before this one leaves the mesh. Wait only for the first that stays: another may just have gone.
     #[bruit_env::compiled_once]
     pub async fn hand_on_counts(&self) {
         let heirs = Vec::from_iter(self.keepers(&self.mesh.view()).take(HEIRS));
-        if !heirs.is_empty() && !self.mesh.members().has_left() {
-            let body = serde_json::to_vec(&self.last_tallies()).unwrap_or_default();
-            self.mesh.questions().post(heirs, (PATH, &body), INTERACTIVE).await;
+        if heirs.is_empty() || self.mesh.members().has_left() {
+            return;
         }
+        let body = &serde_json::to_vec(&self.last_tallies()).unwrap_or_default();
+        let hand_to = |heir: Peer| async move {
+            let answers = self.mesh.questions().post(vec![heir], (PATH, body), INTERACTIVE).await;
+            answers.values().any(Result::is_ok) && !self.mesh.view().is_stopping(heir.id)
+        };
+        let mut posts = FuturesUnordered::from_iter(heirs.into_iter().map(hand_to));
+        while posts.next().await == Some(false) {}
     }
 
     /// Save the counts for the node's next process. If that fails, the next one knows that its count is partial.
