@@ -75,6 +75,8 @@ export class Host {
 /** Waits until the first of the `hosts` hears from all, and each has its copies. */
 export const whole = (hosts, headers) =>
   until(`${hosts.length} hosts are a mesh`, async () => {
+    // The first may still have its response from before a restart.
+    for (const host of hosts) if (!(await host.get('info', headers))) return false
     const { nodes = [] } = (await hosts[0].get('ui/data?again=1', headers)) ?? {}
     return nodes.filter(({ why, copies }) => !why && copies.have >= Math.min(hosts.length, copies.wanted)).length === hosts.length
   })

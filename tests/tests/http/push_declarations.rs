@@ -34,6 +34,8 @@ fn it_is_filtered_from_the_start_and_after_deletions(topic: &str, start: impl Fn
     for (done, deletion) in
         ["/channel/delete?topic=orders&channel=billing", "/topic/delete?topic=orders"].iter().enumerate()
     {
+        // An ack that meets the deletion may be lost with it.
+        node.wait_for("orders", "billing", "in_flight_count", 0);
         node.http().post_ok(deletion, "");
         publish(node, ["fr", "at"]);
         app.wait_for(done + 2);
