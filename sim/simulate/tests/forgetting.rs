@@ -163,7 +163,7 @@ fn unfinished_messages_that_went_with_both_their_hosts_are_reported_with_their_c
     story("lost", 80, SHORT, &["10s power-off n4,n5 for 200s"], async |user| {
         publish_at_n4(user, false).await;
         let unserved = hazards(user.at(35).await).await;
-        assert!(unserved.contains("3 unread messages that no node serves"), "{unserved}");
+        assert!(unserved.contains("3 unfinished messages that no node serves"), "{unserved}");
         assert_eq!(members(user.at(75).await, "n1").await, 3);
         let hazards = hazards(user).await;
         assert!(hazards.contains("has not come back. Its messages are gone, 3 of them unread"), "{hazards}");

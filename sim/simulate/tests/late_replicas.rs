@@ -115,7 +115,7 @@ async fn hazards(user: &User, node: &str) -> String {
 
 /// Whether a text counts the backlog and the plan's own first messages, but none that a stand-in has.
 fn names_backlog(said: &str, which: &str) -> bool {
-    (COUNT..=COUNT + 11).any(|count| said.contains(&format!("had {count} unread messages {which}")))
+    (COUNT..=COUNT + 11).any(|count| said.contains(&format!("had {count} unfinished messages {which}")))
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn the_setting_holds_in_a_failover_and_a_drain() {
     destroy(&mut mesh[0]);
     doctor_says(&mesh[1], 5, "serves its 10 unfinished messages");
     mesh[1].http().post_ok("/mesh/drain", "");
-    doctor_says(&mesh[1], 5, "10 unread messages with too few copies");
+    doctor_says(&mesh[1], 5, "10 unfinished messages with too few copies");
     assert!(copies(&mesh[1])["holders"].as_array().unwrap().is_empty());
 
     mesh.push(region("eu").arg(WITHIN).join(&mesh[1]).start());

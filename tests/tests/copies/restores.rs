@@ -73,7 +73,7 @@ fn doctor_misses_what_a_backup_lacks_until_a_replica_has_brought_it_back() {
     fill(&mesh[0], "t", 50);
     wait_until_safe(&mesh[0]);
     mesh[1].terminate();
-    stop_once_known(&mesh[0], &witness, "last had 50 unread messages");
+    stop_once_known(&mesh[0], &witness, "last had 50 unfinished messages");
 
     backup.restore(&mut mesh[0]);
     mesh[0].start_again_with(format!("--join={}", witness.gossip_address()));

@@ -38,7 +38,7 @@ fn messages_on_one_disk_and_a_node_that_has_left_are_named_until_it_is_back() {
     assert_eq!((&list["conditions"][3]["name"], &list["findings"]), (&json!("copies"), &json!([])));
 
     mesh[1].terminate();
-    doctor_says(&mesh[0], 5, "has 50 unread messages with too few copies.");
+    doctor_says(&mesh[0], 5, "has 50 unfinished messages with too few copies.");
     doctor_says(&mesh[0], 5, "has left and not returned.");
     let list = asked(&mesh[0], &["doctor", "-v", "-o", "table"]).stdout;
     assert!(list.lines().any(|line| line.starts_with("copies") && line.contains("FAILS")), "{list}");
@@ -59,7 +59,7 @@ fn messages_on_one_disk_are_named_after_the_only_replica_has_retired() {
     mesh[1].kill();
     wait::until("the other node is no member", || mesh[0].members().len() == 1);
     fill(&mesh[0], "t", 50);
-    doctor_says(&mesh[0], 5, "has 50 unread messages with too few copies.");
+    doctor_says(&mesh[0], 5, "has 50 unfinished messages with too few copies.");
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn what_is_recent_or_unanswered_is_neither_wrong_nor_well() {
     wait_until_rollout_may_go_on(&mesh[0]);
 
     mesh[1].terminate();
-    let recent = doctor_says(&mesh[0], 4, "has 1 unread message with too few copies.");
+    let recent = doctor_says(&mesh[0], 4, "has 1 unfinished message with too few copies.");
     assert!(!recent.stdout.contains("Nothing is wrong") && !recent.stdout.contains("--forget"), "{recent:?}");
     health::wait_for(&mesh[0], "safe", &["stopped", "at_risk"]);
     wait_for_metric(&mesh[0], "copies", 0);
@@ -138,7 +138,7 @@ fn a_node_that_shares_its_host_is_forgotten_by_its_printed_name_and_with_consent
     let mesh = Mesh::start_with(2, &impatient().arg("--copies=1"));
     fill(&mesh[1], "t", 5);
     mesh[0].wait_for_producers("t", &[mesh[1].tcp_address().port()].into());
-    stop_once_known(&mesh[1], &mesh[0], "last had 5 unread messages");
+    stop_once_known(&mesh[1], &mesh[0], "last had 5 unfinished messages");
     let name = name_of_the_dead(&mesh[0]);
     let (host, _) = name.rsplit_once(':').unwrap();
 
@@ -186,7 +186,7 @@ fn a_loss_is_an_error_and_stays_over_a_restart_until_it_is_dismissed() {
     fill(&mesh[1], "t", 500);
     mesh[0].wait_for_producers("t", &[mesh[1].tcp_address().port()].into());
     let id = mesh[1].id();
-    stop_once_known(&mesh[1], &mesh[0], "last had 500 unread messages that no node serves");
+    stop_once_known(&mesh[1], &mesh[0], "last had 500 unfinished messages that no node serves");
     replace(&mut mesh, 1, 0);
 
     let loss = wait_for(&mesh[0], "messages_lost");
@@ -217,7 +217,7 @@ fn a_node_that_leaves_for_good_before_its_drain_has_ended_has_lost_messages() {
     fill(&mesh[1], "t", 500);
     mesh[0].wait_for_producers("t", &[mesh[1].tcp_address().port()].into());
     let id = mesh[1].id();
-    stop_once_known(&mesh[1], &mesh[0], "last had 500 unread messages that no node serves");
+    stop_once_known(&mesh[1], &mesh[0], "last had 500 unfinished messages that no node serves");
     mesh[1].signal("CONT");
     mesh[0].wait_for_state(&id, "alive");
 
@@ -257,10 +257,10 @@ fn what_a_replica_was_the_last_to_have_is_lost_with_it() {
         mesh[2].http().post_ok(&format!("/mesh/forget?node={id}"), "");
     };
     forget(&mut mesh, 0, &owner);
-    doctor_says(&mesh[2], 5, "has 70 unread messages with too few copies");
-    stop_once_known(&mesh[1], &mesh[2], "last had 70 unread messages");
+    doctor_says(&mesh[2], 5, "has 70 unfinished messages with too few copies");
+    stop_once_known(&mesh[1], &mesh[2], "last had 70 unfinished messages");
     forget(&mut mesh, 1, &replica);
-    doctor_says(&mesh[2], 5, "had left 70 unread messages with");
+    doctor_says(&mesh[2], 5, "had left 70 unfinished messages with");
     doctor_says(&mesh[2], 5, &format!("--dismiss {owner}"));
 }
 

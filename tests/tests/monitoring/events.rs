@@ -47,7 +47,10 @@ fn an_outage_and_a_retirement_are_recorded_and_reach_a_pager() {
     mesh[2].signal("USR2");
     assert_eq!(wait_for(&mesh[0], "node_retired")["subject"], id);
     let night = run(&mesh[0], &["events", "--since", "-1d", "-o", "table"]).stdout;
-    assert!(night.contains(" went down") && night.contains(" took over 3 unread messages from "), "{night}");
+    assert!(
+        night.contains(" went down") && night.contains(" took over 3 unfinished messages from "),
+        "{night}"
+    );
 }
 
 #[test]

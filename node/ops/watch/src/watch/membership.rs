@@ -24,7 +24,7 @@ pub(super) struct Membership {
     delegated: Vec<Delegated>,
     /// Names of former members whose messages this node still has.
     retired: BTreeMap<NodeId, String>,
-    /// Absent owners that this node serves, with their host if they had unread messages.
+    /// Absent owners that this node serves, with their host if they had unfinished messages.
     serving: BTreeMap<NodeId, Option<String>>,
 }
 
@@ -105,7 +105,7 @@ impl Membership {
                 }
                 let host =
                     self.retired.get(&owner).cloned().unwrap_or_else(|| watch.events.name(Some(owner)));
-                let what = format!("took over {} from {host}", counted(unread, "unread message"));
+                let what = format!("took over {} from {host}", counted(unread, "unfinished message"));
                 record("failover_began", owner, Some(unread), what);
                 Some(host)
             });
@@ -117,13 +117,13 @@ impl Membership {
     }
 }
 
-/// Add how many unread messages of an absent node were last known to have no replica, if any.
+/// Add how many unfinished messages of an absent node were last known to have no replica, if any.
 fn with_stranded(watch: &Watch, subject: NodeId, mut event: Event) -> Event {
     let topics =
         watch.last_known(None).into_iter().filter(|gone| gone.node == subject).flat_map(|gone| gone.topics);
     let stranded: u64 = topics.filter(|topic| !topic.copied).map(|topic| topic.unfinished()).sum();
     if stranded > 0 && event.level == Level::Error {
-        event.text += &format!("; it last had {} without a copy", counted(stranded, "unread message"));
+        event.text += &format!("; it last had {} without a copy", counted(stranded, "unfinished message"));
         event.messages = Some(stranded);
     }
     event

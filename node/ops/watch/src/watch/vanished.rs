@@ -334,7 +334,7 @@ fn loss(case: &Case, holding: Option<&Holding>, is_kept: bool, exposed: u64) -> 
         Some(messages @ 1..) if is_kept || exposed > 0 => {
             format!(
                 "When last asked, it had {} that may have had no copy",
-                counted(messages, "unread message")
+                counted(messages, "unfinished message")
             )
         }
         Some(messages @ 1..) => {
@@ -347,7 +347,9 @@ fn loss(case: &Case, holding: Option<&Holding>, is_kept: bool, exposed: u64) -> 
         Some(0) if is_exposed && !case.is_forgotten => {
             "It last had none unread, but any later messages are gone".to_owned()
         }
-        None if is_exposed => "Nobody knows how many unread messages it had, and they are gone".to_owned(),
+        None if is_exposed => {
+            "Nobody knows how many unfinished messages it had, and they are gone".to_owned()
+        }
         _ => return None,
     };
     let may_turn_up =
@@ -358,7 +360,7 @@ fn loss(case: &Case, holding: Option<&Holding>, is_kept: bool, exposed: u64) -> 
 /// The loss of an owner that had vanished before, and whose last replica the member was.
 fn loss_of_orphan(case: &Case, Owner { node, host, messages, .. }: &Owner) -> Loss {
     let name = if host.is_empty() { node.to_string() } else { host.replace(' ', "_") };
-    let unread = counted(*messages, "unread message");
+    let unread = counted(*messages, "unfinished message");
     let text = format!("{name} had left {unread} with {}, which {}. They are gone", case.host, case.fate);
     Loss { text, messages: Some(*messages), may_turn_up: true }
 }

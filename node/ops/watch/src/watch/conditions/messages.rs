@@ -35,7 +35,7 @@ pub(super) fn served(mesh: &Snapshot, outcome: &mut Outcome) {
     for node in mesh.absent().filter(|node| node.is_unserved || node.lost > 0) {
         let says = match node.lost {
             0 => "is away, and no node serves the messages that it may have.".to_owned(),
-            lost => format!("last had {} that no node serves.", counted(lost, "unread message")),
+            lost => format!("last had {} that no node serves.", counted(lost, "unfinished message")),
         };
         outcome.lapse(node.finding(Severity::Bad, "unserved", says, Some(mesh.age(node))));
         named.insert(&node.id);
@@ -45,7 +45,7 @@ pub(super) fn served(mesh: &Snapshot, outcome: &mut Outcome) {
         outcome.findings.extend(left.map(|says| node.finding(Severity::Warn, "nsqd_backlog", says, None)));
         let idle = node.lapses.iter().flat_map(|lapses| &lapses.unserved);
         for copies in idle.filter(|copies| !named.contains(&copies.owner)) {
-            let messages = counted(copies.lapse.messages, "unread message");
+            let messages = counted(copies.lapse.messages, "unfinished message");
             let says = format!("keeps {messages} of {} that no node serves.", copies.host);
             outcome.lapse(node.finding(Severity::Bad, "unserved", says, Some(copies.lapse.for_ms)));
         }
@@ -64,7 +64,7 @@ pub(super) fn copied(mesh: &Snapshot, outcome: &mut Outcome) {
     for node in mesh.answering() {
         if let Some(Lapse { messages, for_ms }) = node.lapses.as_ref().and_then(|lapses| lapses.at_risk) {
             let why = confinement(mesh, node).map(|why| format!(" It {why}")).unwrap_or_default();
-            let says = format!("has {} with too few copies.{why}", counted(messages, "unread message"));
+            let says = format!("has {} with too few copies.{why}", counted(messages, "unfinished message"));
             let finding = node.finding(Severity::Warn, "at_risk", says, Some(for_ms));
             outcome.lapse(Finding { messages: Some(messages), ..finding });
         }
@@ -83,7 +83,7 @@ fn confinement(mesh: &Snapshot, node: &NodeRow) -> Option<String> {
 pub(super) fn spread(mesh: &Snapshot, outcome: &mut Outcome) {
     for node in mesh.answering() {
         if let Some(lapse) = node.lapses.as_ref().and_then(|lapses| lapses.one_zone) {
-            let messages = counted(lapse.messages, "unread message");
+            let messages = counted(lapse.messages, "unfinished message");
             let says = format!("has {messages} whose copies are all in zone {}.", node.zone);
             outcome.lapse(node.finding(Severity::Warn, "one_zone", says, Some(lapse.for_ms)));
         }

@@ -114,7 +114,7 @@ fn a_node_that_is_down_comes_first_with_who_serves_its_messages() {
     let expected = [
         "h3 is down. h2 serves its 4,113 unfinished messages. Start it again, or, only if it is gone for good, run `bruit members \
          --forget h3`.",
-        "h3 last had 1,204 unread messages that no node serves.",
+        "h3 last had 1,204 unfinished messages that no node serves.",
         "h1 has 900 MB left on its disk. It refuses publishes below 512 MB.",
     ];
     assert_eq!(told(&mesh), expected);
