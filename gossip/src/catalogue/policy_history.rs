@@ -34,10 +34,9 @@ impl PolicyHistory {
         self.0.last().copied()
     }
 
-    /// Return the first change that is not among the `known` ones.
-    #[must_use]
-    pub fn first_beyond(&self, known: &Self) -> Option<MeshMs> {
-        self.0.difference(&known.0).next().copied()
+    /// Return the changes that are not among the `known` ones, the earliest first.
+    pub fn beyond<'a>(&'a self, known: &'a Self) -> impl Iterator<Item = MeshMs> {
+        self.0.difference(&known.0).copied()
     }
 
     /// Whether it lists a change at this time.

@@ -59,7 +59,12 @@ fn one_client_costs_no_message_and_no_other_client() {
 
 #[test]
 fn a_removed_binding_gets_what_was_confirmed_while_it_stood() {
-    long(&["amqp/unbinding.py"], &[]);
+    long(&["amqp/unbinding.py", "Apart"], &[]);
+}
+
+#[test]
+fn removed_bindings_and_exchanges_repeat_nothing_and_leave_nothing() {
+    long(&["amqp/unbinding.py", "Together"], &[]);
 }
 
 #[test]

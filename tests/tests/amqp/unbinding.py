@@ -10,7 +10,7 @@ from harness import BRUIT, until
 
 def kept(node):
     """The policies that stand for removed bindings and exchanges."""
-    return [it for it in node.get("/policies")["policies"] if it["key"].startswith(("amqp-unbound", "amqp-deleted", "amqp-unused"))]
+    return [it for it in node.get("/policies")["policies"] if it["key"].startswith(("amqp-unbound", "amqp-deleted"))]
 
 
 def confirm(channel, key, body, exchange=""):
@@ -103,13 +103,25 @@ class Together(AmqpCase):
             here.call("exchange.delete", exchange=exchange)
             self.assertEqual(not kept(nodes[0]), is_whole)
             if is_whole:
+                # The node that stops knows a binding that is made anew several times in its absence.
+                again = bound_queue(here, new_exchange(here, "fanout", name="again"))
+                confirm(there, "", b"once", exchange="again")
                 nodes[2].stop()
+        for _ in range(3):
+            here.call("exchange.delete", exchange="again")
+            confirm(there, "", b"while unbound", exchange=new_exchange(here, "fanout", name="again"))
+            here.call("queue.bind", queue=again, exchange="again")
 
         nodes[2] = nodes[2].again()
         self.addCleanup(nodes[2].crash)
         nodes[2].post(f"/mesh/join?peer={nodes[0].gossip}")
-        until("nothing is kept", lambda: not kept(nodes[0]), timeout=120)
-        self.assertEqual(bodies(here.take_all(queue)), [b"bound"])
+        # A publish that meets the deletion of its exchange makes the topic again.
+        nodes[1].post("/pub?topic=amq.x.stray", "x")
+        confirm(there, "", b"x", exchange="amq.fanout")
+        exchanges = lambda: {it for it in nodes[0].get("/topics")["topics"] if it.startswith("amq.x.")}
+        until("it is known", lambda: "amq.x.stray" in exchanges())
+        until("nothing else is kept", lambda: (exchanges(), len(kept(nodes[0]))) == ({"amq.x.again", "amq.x.amq.fanout"}, 1), timeout=120)
+        self.assertEqual([bodies(here.take_all(it)) for it in (queue, again)], [[b"bound"], [b"once"]])
 
     def test_a_node_that_has_heard_of_a_binding_retires_without_a_report(self):
         binder, retiring, _ = self.mesh(3)

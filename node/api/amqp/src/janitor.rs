@@ -8,7 +8,10 @@ use bruit_broker::millis;
 use bruit_cluster::policies::Setting;
 use bruit_gossip::{MemberState, NodeId, View};
 use bruit_policy::{
-    amqp::{QUEUE, former::FormerBinding},
+    amqp::{
+        QUEUE,
+        former::{DELETED, FormerBinding},
+    },
     is_route, named_topic,
 };
 use bruit_queues::{Author, kept_between};
@@ -18,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use crate::server::{
     Server,
     bindings::{binding_in, sources_of, unset},
-    exchanges::is_mark,
+    former_exchanges::{Strays, is_stray},
     interests::{LINGER, RouteName},
     queues::leftovers,
     unbinding::CaughtUp,
@@ -34,15 +37,18 @@ const AUTHOR: &str = "amqp";
 pub(crate) async fn run(server: Arc<Server>) {
     let (mesh, author) = (&server.node().mesh, Author { name: AUTHOR.to_owned(), ..Author::default() });
     let (mut idle_at, mut unrouted) = (None::<Arc<View>>, BTreeSet::new());
-    let (mut caught_up, mut whole_since) = (CaughtUp::new(), Instant::now());
+    let (mut caught_up, mut strays, mut whole_since) = (CaughtUp::new(), Strays::new(), Instant::now());
     loop {
         // Read the count before the view, so that no newer view is missed.
         let shown = mesh.views_shown();
         let view = mesh.view();
-        let is_idle =
-            idle_at.take().is_some_and(|it| it.has_policies_of(&view)) || !view.policies().any(is_of_amqp);
+        let is_idle = match idle_at.take().filter(|it| it.has_policies_of(&view)) {
+            Some(before) => !view.topics_differing(&before).any(|it| is_stray(&view, it)),
+            None => !view.policies().any(is_of_amqp) && !view.topics().iter().any(|it| is_stray(&view, it)),
+        };
         if is_idle && server.interests.all().is_empty() {
             idle_at = Some(view);
+            strays.clear();
             mesh.view_after(shown).await;
             whole_since = Instant::now();
         } else {
@@ -59,9 +65,9 @@ pub(crate) async fn run(server: Arc<Server>) {
                 server.clear_routes_to_former_members(&author).await;
                 // The next round tries again.
                 let _ = server.clear_former_bindings(&mut caught_up, &author).await;
-                for mark in view.policies().filter(|it| is_mark(it)) {
-                    let _ = server.follow_mark(mark, &author).await;
-                }
+                let _ = server.clear_former_exchanges(&mut strays, &author).await;
+            } else {
+                strays.clear();
             }
         }
         sleep(INTERVAL).await;
@@ -70,7 +76,7 @@ pub(crate) async fn run(server: Arc<Server>) {
 
 fn is_of_amqp(policy: &bruit_gossip::Policy) -> bool {
     policy.key == QUEUE
-        || is_mark(policy)
+        || policy.key == DELETED
         || FormerBinding::key_of_part(&policy.key).is_some()
         || kept_between(policy).is_some()
         || (is_route(&policy.key) && amqp::Kind::of(&policy.pattern).is_some())

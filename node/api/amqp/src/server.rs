@@ -2,7 +2,7 @@
 //!
 //! | job | modules |
 //! |---|---|
-//! | names that the whole mesh has | [`lookup`] finds them, [`queues`], [`exchanges`], [`bindings`] and [`unbinding`] change them, and [`census`] counts |
+//! | names that the whole mesh has | [`lookup`] finds them, [`queues`], [`exchanges`], [`bindings`] and [`unbinding`] change them, [`former_exchanges`] clears up, and [`census`] counts |
 //! | exclusive queues | [`exclusive`] has this node's, [`claims`] keeps their names unique, and [`interests`] brings them their exchanges' messages |
 //! | other nodes | [`peers`] asks them, and [`calls`] answers |
 
@@ -12,6 +12,7 @@ pub(crate) mod census;
 pub(crate) mod claims;
 pub(crate) mod exchanges;
 pub(crate) mod exclusive;
+pub(crate) mod former_exchanges;
 pub(crate) mod interests;
 pub(crate) mod lookup;
 pub(crate) mod peers;

@@ -1,14 +1,10 @@
 //! Declares and deletes exchanges.
 
-use std::time::Duration;
-
-use bruit_broker::millis;
 use bruit_cluster::policies::Setting;
 use bruit_gossip::NodeId;
 use bruit_policy::{
     Policy, Route, When,
-    amqp::former::{DELETED, UNUSED, pattern_of},
-    named_topic,
+    amqp::former::{DELETED, pattern_of},
 };
 use bruit_queues::{Action, Asker, Author, Error};
 use bruit_wire::{TopicName, amqp};
@@ -25,10 +21,6 @@ use crate::{
     name::Name,
 };
 
-/// How long the topic of a [marked](mark) exchange stays at least. Its deletion would end the bindings of a client that is declaring
-/// the exchange again right then.
-const TOPIC_STAYS: Duration = Duration::from_secs(30);
-
 /// The policies that an exchange consists of, with the route to its alternate.
 fn declaration(name: &Name, settings: &Settings) -> Vec<Policy> {
     let alternate = settings.alternate().map(|it| Name::exchange(&name.vhost, it));
@@ -36,16 +28,6 @@ fn declaration(name: &Name, settings: &Settings) -> Vec<Policy> {
     let route =
         alternate.and_then(|it| Route::new(name.topic.as_str(), it.topic.as_str(), When::Otherwise).ok());
     settings.exchange_policies(name).into_iter().chain(route.map(|it| it.to_policy())).collect()
-}
-
-/// The setting by which an exchange's topic is to be deleted later, for this reason.
-fn mark(topic: &TopicName, key: &str) -> Setting {
-    Setting::new(&pattern_of(topic.as_str()), key, Some("yes"))
-}
-
-/// Whether a policy is such a mark.
-pub(crate) fn is_mark(policy: &bruit_gossip::Policy) -> bool {
-    [DELETED, UNUSED].contains(&policy.key.as_str())
 }
 
 impl Server {
@@ -96,10 +78,10 @@ impl Server {
 
         // A node that is behind has the messages for these bindings in the topic.
         if all.iter().any(|it| it.value.is_some()) || has_former_bindings(&view, topic) {
-            all.push(mark(topic, DELETED));
+            all.push(Setting::new(&pattern_of(topic.as_str()), DELETED, Some("yes")));
         } else {
             self.delete_topic(topic, author).await?;
-            all.extend(view.policies_naming(topic.as_str()).filter(|it| is_mark(it)).map(unset));
+            all.extend(view.policies_naming(topic.as_str()).filter(|it| it.key == DELETED).map(unset));
         }
         all.extend(declaration(name, &settings).iter().map(|it| Setting::new(&it.pattern, &it.key, None)));
         self.change_policies(topic, &all, &did, author).await?;
@@ -109,7 +91,7 @@ impl Server {
     }
 
     /// Delete an exchange's topic, unless another protocol consumes it.
-    async fn delete_topic(&self, topic: &TopicName, author: &Author) -> Result {
+    pub(super) async fn delete_topic(&self, topic: &TopicName, author: &Author) -> Result {
         if !self.node().mesh.current_view().await.channels(topic.as_str()).is_empty() {
             return Ok(());
         }
@@ -118,37 +100,6 @@ impl Server {
             Ok(_) | Err(Error::NoTopic) => Ok(()),
             Err(error) => Err(failure(error)),
         }
-    }
-
-    /// Delete the topic of a marked exchange if its time has come, and then the mark.
-    pub(crate) async fn follow_mark(&self, mark: &bruit_gossip::Policy, author: &Author) -> Result {
-        let node = self.node();
-        let Some(topic) = named_topic(&mark.pattern).and_then(|it| TopicName::new(it).ok()) else {
-            return Ok(());
-        };
-        let age = node.broker.clock().mesh_ms().since(mark.set_ms);
-        if age < millis(TOPIC_STAYS) || has_former_bindings(&node.mesh.view(), &topic) {
-            return Ok(());
-        }
-
-        let _turn = self.turn(&topic).await;
-        if Declared::exchange(&node.broker.policies(), &topic).is_some() {
-            // It was declared again. Only the mark still tells that the earlier bindings of exclusive queues have ended.
-            if mark.key == DELETED {
-                return Ok(());
-            }
-        } else if self.has_bindings(&topic).await {
-            return Ok(());
-        } else {
-            self.delete_topic(&topic, author).await?;
-        }
-        self.change_policies(
-            &topic,
-            &[unset(mark)],
-            &format!("cleared up after the exchange {topic}"),
-            author,
-        )
-        .await
     }
 
     /// Delete those of these exchanges that are auto-delete and have lost their last binding. In doubt, one stays.
@@ -171,9 +122,8 @@ impl Server {
         let _turn = self.turn(topic).await;
         let Some(settings) = self.exchange_settings(name) else { return Ok(Vec::new()) };
         let policies = declaration(name, &settings);
-        let unsets = policies.iter().map(|it| Setting::new(&it.pattern, &it.key, None));
-        self.change_policies(topic, &Vec::from_iter(unsets.chain([mark(topic, UNUSED)])), &did, author)
-            .await?;
+        let unsets = Vec::from_iter(policies.iter().map(|it| Setting::new(&it.pattern, &it.key, None)));
+        self.change_policies(topic, &unsets, &did, author).await?;
         if self.has_bindings(topic).await {
             let sets = Vec::from_iter(policies.iter().map(Setting::of));
             self.change_policies(

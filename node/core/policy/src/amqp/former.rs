@@ -5,7 +5,7 @@
 //! | pattern | key | value |
 //! |---|---|---|
 //! | `amq.unbound/amqp` | `amqp-unbound.HASH` | the binding's route, and when it was made |
-//! | `amq.x.logs/amqp` | `amqp-deleted` or `amqp-unused` | `yes`: the exchange has gone, and its topic is to follow |
+//! | `amq.x.logs/amqp` | `amqp-deleted` | `yes`: the exchange has gone, and its topic is to follow |
 
 use bruit_wire::{
     MeshMs,
@@ -19,8 +19,6 @@ use crate::Policy;
 pub const FORMER_BINDINGS: &str = "amq.unbound";
 /// A client has deleted the exchange. That ends the bindings of exclusive queues too.
 pub const DELETED: &str = "amqp-deleted";
-/// The exchange is auto-delete, and has lost its last binding.
-pub const UNUSED: &str = "amqp-unused";
 const KEY_PREFIX: &str = "amqp-unbound.";
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,17 +3,24 @@
 //! A change arrives with a stamp in mesh time, but the messages and drops that have missed it are found by wall and node time.
 //! The way between them is an age, which belongs to no clock: first an upper bound, and later the age that the author tells.
 
-use std::{collections::BTreeMap, io};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
 
 use bruit_broker::millis;
 use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_gossip::{Mesh, Now, Policy, View};
-use bruit_policy::{amqp::is_binding, is_route, plain_key};
+use bruit_policy::{
+    amqp::{former::FormerBinding, is_binding},
+    is_route, plain_key,
+};
 use bruit_wire::MeshMs;
 use parking_lot::Mutex;
 
 use super::{
     Changes,
+    former_bindings::{former_binding, has_record},
     policy_changes::{Dates, OwedBinding, PolicyChange, PolicyChanges, PolicyName},
 };
 use crate::membership::{
@@ -36,7 +43,7 @@ pub(crate) struct NextView<'a> {
 
 impl NextView<'_> {
     /// An upper bound on the age of a change with this stamp, for as long as nobody has told its age.
-    pub(super) fn greatest_age_ms(&self, stamp: MeshMs) -> u64 {
+    fn greatest_age_ms(&self, stamp: MeshMs) -> u64 {
         let by_contact = match self.contact {
             LastContact::Never { since_ms } => self.now.wall_ms.since(since_ms),
             LastContact::BeforeStart => millis(self.now.elapsed) + CUT_OFF_MS,
@@ -90,13 +97,51 @@ impl Changes {
         }
     }
 
+    /// An entry for each binding of which this node learns only from its record. The `differing` policies may be any.
+    fn missed_bindings<'a>(
+        &self,
+        differing: impl Iterator<Item = &'a Policy>,
+        next: &NextView<'_>,
+        list: &PolicyChanges,
+    ) -> Vec<PolicyChange> {
+        let keys = BTreeSet::from_iter(differing.filter_map(|it| FormerBinding::key_of_part(&it.key)));
+        let news = keys.into_iter().filter(|key| former_binding(next.old, key).is_none());
+        let records = news.filter_map(|key| former_binding(next.new, key));
+
+        let missed = |(FormerBinding { route, bound_ms }, unbound_ms): (FormerBinding, MeshMs)| {
+            // This side of a partition may have made the same binding, earlier or later.
+            let is_in_force = next.old.policy(&route.pattern, &route.key).is_some();
+            let own_ms = next.old.policy_history(&route.pattern, &route.key).last().filter(|_| is_in_force);
+            if own_ms.is_some_and(|own| own <= bound_ms)
+                || list.has_followed(&route.pattern, &route.key, bound_ms)
+            {
+                return None;
+            }
+            Some(PolicyChange {
+                pattern: route.pattern,
+                key: route.key,
+                before: None,
+                set_ms: bound_ms,
+                binding: Some(OwedBinding { value: route.value, bound_ms }),
+                owed_from: Some(self.core.broker.late_news().moment_before(next.greatest_age_ms(bound_ms))),
+                is_dated: false,
+                followed_by_ms: None,
+                followed_by_stamp: Some(own_ms.map_or(unbound_ms, |own| own.min(unbound_ms))),
+                followed_at: None,
+                heard_at: next.now.elapsed,
+            })
+        };
+        records.filter_map(missed).collect()
+    }
+
     /// The entry for a policy that differs between the views. `None` if this node has missed no change of its value.
     fn change_of(&self, policy: &Policy, next: &NextView<'_>, list: &PolicyChanges) -> Option<PolicyChange> {
         let Policy { pattern, key, .. } = policy;
         let views = [next.old, next.new];
         let [before, after] = views.map(|view| view.policy(pattern, key).map(|it| it.value.clone()));
         let [known, history] = views.map(|view| view.policy_history(pattern, key));
-        let first_missed = history.first_beyond(&known);
+        // A binding that has a record is made up for by that. Its time comes back with each node that has missed its removal.
+        let first_missed = history.beyond(&known).find(|time| !has_record(next.new, policy, *time));
 
         // If the value stays, both sides of a partition may have set it. This node was then late until its own side did.
         let (before, followed_by, followed_by_stamp) = if before == after {

@@ -54,7 +54,8 @@ pub(crate) fn note_saved(changes: &Changes) {
     for policy in
         view.policies().filter(|it| is_route(&it.key) || DropPolicy::named(plain_key(&it.key)).is_some())
     {
-        let first = view.policy_history(&policy.pattern, &policy.key).first_beyond(&PolicyHistory::default());
+        let first =
+            view.policy_history(&policy.pattern, &policy.key).beyond(&PolicyHistory::default()).next();
         let name = (policy.pattern.clone(), policy.key.clone());
         changes.untold.lock().add_earlier(name, first.unwrap_or(policy.set_ms), NEW_FOR_MS);
     }
