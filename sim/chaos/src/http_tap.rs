@@ -466,6 +466,13 @@ impl Tap for HttpTap {
         self.holds_request || (matches!(self.awaited, Some(Awaited::Push { .. })) && self.is_of_program())
     }
 
+    fn asked_queue(&self) -> Option<String> {
+        match self.awaited.as_ref()? {
+            Awaited::Pull { queue, .. } | Awaited::Sqs(Asked::Receive { queue }) => Some(queue.clone()),
+            _ => None,
+        }
+    }
+
     fn rewrite_request(&mut self, unsent: &mut Vec<u8>) {
         if let Some(Spoiled::Request(request)) = self.spoiled.take_if(|it| matches!(it, Spoiled::Request(_)))
         {

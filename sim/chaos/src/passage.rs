@@ -52,6 +52,8 @@ const TRAP_INTERVAL: Duration = Duration::from_millis(1);
 const JOB_WAIT: Duration = Duration::from_millis(1750);
 const AFTER_JOB: Duration = Duration::from_millis(250);
 const JOB_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a message whose lease has ended may take to be offered again.
+const UNTIL_REQUEUED: Duration = Duration::from_millis(100);
 
 pub(crate) struct Passage {
     board: Arc<Board>,
@@ -208,6 +210,9 @@ impl Passage {
                 return Ok(Vec::new());
             }
             self.tap.lock().rewrite_request(unsent);
+            if !has_hung_up {
+                self.hold_receive().await;
+            }
 
             if has_fin && self.protocol == Protocol::Http {
                 self.lose_acks(unsent);
@@ -297,6 +302,16 @@ impl Passage {
             sleep(AFTER_JOB).await;
         }
         !self.has_hung_up.load(Ordering::Relaxed)
+    }
+
+    /// Hold a pull or a receive of the user's program until the jobs that it has are back in their channel, if `jobs` wants that.
+    async fn hold_receive(&self) {
+        let Some(queue) = self.tap.lock().asked_queue().filter(|_| self.is_of_program()) else { return };
+        let leases = self.board.ledger.lock().outlasted_leases(&queue);
+        if !leases.is_empty() {
+            Observer::new(&self.board).end_leases(leases).await;
+            sleep(UNTIL_REQUEUED).await;
+        }
     }
 
     /// Hold what a consumer of the user's program gets while `jobs` gathers messages for it.

@@ -3,7 +3,7 @@
 use std::{
     borrow::Cow,
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     io::{self, Write},
 };
 
@@ -16,7 +16,7 @@ use crate::{
     history::{Entry, Histories},
     judge::times_meant,
     ledger::{Ledger, Publish},
-    named,
+    named::{self, Name},
     nemesis::Nemesis,
     outside::key_of,
     plan::Plan,
@@ -31,6 +31,9 @@ struct Line<'a> {
     publish: &'a Publish,
     #[serde(skip)]
     fingerprint: u64,
+    /// Its position among all that were sent to its topic.
+    #[serde(skip)]
+    position: usize,
     topic: &'a str,
     #[serde(flatten)]
     body: Body<'a>,
@@ -76,18 +79,26 @@ impl Nemesis {
     pub fn histories_named_in(&self, output: &str) -> String {
         let ledger = self.board.ledger.lock();
         let all = all_lines(&self.board.plan, &ledger);
-        let mut named = Vec::from_iter(named::find(output, all.iter().map(Line::names)));
+        let mut named = Vec::from_iter(named::find(output, all.iter().map(|it| (it.topic, it.names()))));
         named.sort_by_key(|(position, _)| Reverse(all[*position].history.len()));
 
         let mut text = Vec::new();
         for (position, name) in named.iter().take(HISTORIES_MAX) {
             let Line { topic, history, .. } = &all[*position];
-            text.push(format!("The check says {name:?}, which fits this message of {topic}:\n"));
+            let Name { value, field } = name;
+            text.push(match name.is_guess() {
+                true => format!(
+                    "A guess: the check's {value:?} may be the {field:?} of this message of {topic}:\n"
+                ),
+                false => format!("The check says {value:?}, which fits this message of {topic}:\n"),
+            });
             text.extend(history.iter().map(|entry| format!("  {entry}\n")));
         }
         if named.len() > HISTORIES_MAX {
             let more = named.len() - HISTORIES_MAX;
-            text.push(format!("Its words fit {more} more. CHAOS_PUBLISHED_FILE gives it every history\n"));
+            text.push(format!(
+                "Its words may fit {more} more. CHAOS_PUBLISHED_FILE gives it every history\n"
+            ));
         }
         text.concat()
     }
@@ -95,11 +106,11 @@ impl Nemesis {
 
 impl Line<'_> {
     /// What a check may call it.
-    fn names(&self) -> BTreeSet<String> {
-        let mut names = BTreeSet::from_iter(self.headers.values().map(|value| value.to_string()));
-        names.extend(self.history.iter().filter_map(|entry| entry.id).map(str::to_owned));
+    fn names(&self) -> Vec<Name> {
+        let mut names = Vec::from_iter(self.headers.iter().map(|(header, value)| Name::new(header, value)));
+        names.extend(self.history.iter().filter_map(|entry| Some(Name::new("id", entry.id?))));
         if let Body::Text(body) = self.body {
-            names.extend(named::values(body));
+            names.extend(Name::all_in(body));
         }
         names
     }
@@ -114,9 +125,10 @@ fn all_lines<'a>(plan: &Plan, ledger: &'a Ledger) -> Vec<Line<'a>> {
 
 fn lines<'a>(plan: &Plan, ledger: &'a Ledger, topic: &'a str) -> Vec<Line<'a>> {
     // Equal bodies of one millisecond are one attempt, and may differ in their headers.
-    let mut contents = BTreeMap::<Attempt, VecDeque<Content<'_>>>::new();
-    for (attempt, content) in ledger.attempts[topic].contents().into_iter().flatten() {
-        contents.entry(attempt).or_default().push_back(content);
+    let mut contents = BTreeMap::<Attempt, VecDeque<(usize, Content<'_>)>>::new();
+    for (position, (attempt, content)) in ledger.attempts[topic].contents().into_iter().flatten().enumerate()
+    {
+        contents.entry(attempt).or_default().push_back((position, content));
     }
     let mut channels = Finished::of(ledger, topic);
 
@@ -128,7 +140,7 @@ fn lines<'a>(plan: &Plan, ledger: &'a Ledger, topic: &'a str) -> Vec<Line<'a>> {
         for &print in &publish.bodies {
             let content =
                 contents.get_mut(&Attempt { body: print, sent: publish.sent }).and_then(VecDeque::pop_front);
-            let Some(Content { headers, body }) = content else { continue };
+            let Some((position, Content { headers, body })) = content else { continue };
             let key = key_of(headers).map(String::from_utf8_lossy);
 
             // A retry is the same message. Without a key or a number, only the plan can tell how many equal bodies are meant.
@@ -141,6 +153,7 @@ fn lines<'a>(plan: &Plan, ledger: &'a Ledger, topic: &'a str) -> Vec<Line<'a>> {
             lines.push(Line {
                 publish,
                 fingerprint: print,
+                position,
                 topic,
                 body: str::from_utf8(body).map_or_else(|_| Body::Binary(STANDARD.encode(body)), Body::Text),
                 headers: headers.iter().map(|(name, value)| (name, String::from_utf8_lossy(value))).collect(),
@@ -161,7 +174,8 @@ fn add_histories<'a>(lines: &mut [Line<'a>], histories: &Histories<'a>) {
     }
     for line in lines {
         let is_unique = counts[&line.fingerprint] == 1;
-        line.history = histories.tell(line.publish, (line.fingerprint, line.key.as_deref()), is_unique);
+        line.history =
+            histories.tell((line.publish, line.position), (line.fingerprint, line.key.as_deref()), is_unique);
     }
 }
 

@@ -41,6 +41,11 @@ pub(crate) trait Tap: Send {
         false
     }
 
+    /// The `topic/channel` from which a pull or a receive is asking for messages now.
+    fn asked_queue(&self) -> Option<String> {
+        None
+    }
+
     /// Change what the client has sent and the node has yet to get, if a fault does.
     fn rewrite_request(&mut self, _unsent: &mut Vec<u8>) {}
 

@@ -273,7 +273,7 @@ impl Attempts {
     }
 
     /// When an attempt got `OK`.
-    pub(crate) fn answered(&self, attempt: Attempt) -> Option<u64> {
+    pub fn answered(&self, attempt: Attempt) -> Option<u64> {
         self.all.get(&attempt)?.answered
     }
 

@@ -11,15 +11,12 @@ mod life;
 mod seen;
 mod work;
 
-use std::time::Duration;
-
 use bruit_wire::human::{bytes, count, counted, grouped};
 
 pub use self::jobs::times_meant;
 use crate::{
-    fault::{Fault, Target},
     figure::Figure,
-    ledger::{Backlog, Delivered, Event, Ledger},
+    ledger::{Backlog, Delivered, Event, Ledger, is_made_up},
     loss::{self, Broadcast, Loss},
     outside::Via,
     plan::Plan,
@@ -43,7 +40,9 @@ struct Run<'a> {
 
 /// Judge a run. `done` is the file in which the program has logged its work.
 pub fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &str) -> Report {
-    let (length_ms, bundle) = (plan.length.as_millis() as u64, plan.bundle());
+    // The faults of `jobs` wait for the program, also beyond the plan's length.
+    let overrun = ledger.ended.filter(|_| plan.aims_at_jobs()).unwrap_or(0);
+    let (length_ms, bundle) = (overrun.max(plan.length.as_millis() as u64), plan.bundle());
     let step_ms = length_ms.div_ceil(STEPS * 1000).max(1) * 1000;
     let axis = Axis { step_ms, steps: (now / step_ms).clamp(1, 10 * STEPS) as usize };
     let run = Run { plan, ledger, now, axis };
@@ -54,7 +53,7 @@ pub fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &str) -> 
         length_ms,
         nodes: plan.nodes.iter().map(|(name, _)| name.clone()).collect(),
         bundle,
-        faults: ledger.faults.values().map(|(fault, _)| line(plan, fault)).collect(),
+        faults: ledger.faults.values().map(|(fault, _)| fault.line()).collect(),
         struck: ledger.faults.values().map(|(fault, _)| fault.kind).collect(),
         published: ledger.acknowledged.values().flatten().map(|it| it.bodies.len() as u64 * bundle).sum(),
         refused: ledger.refused,
@@ -88,16 +87,6 @@ pub fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &str) -> 
     report
 }
 
-/// A fault as a line that the plan would take. A kill of the program may have waited beyond the plan's end.
-fn line(plan: &Plan, fault: &Fault) -> String {
-    let last = plan.length.saturating_sub(Duration::from_millis(1));
-    if fault.target == Target::Program && fault.at > last {
-        Fault { at: last, ..fault.clone() }.line()
-    } else {
-        fault.line()
-    }
-}
-
 /// A node whose disk is scaled down quotes sizes that the plan does not have.
 fn unscaled_events(plan: &Plan, ledger: &Ledger) -> Vec<Event> {
     let mut events = ledger.events.clone();
@@ -108,6 +97,15 @@ fn unscaled_events(plan: &Plan, ledger: &Ledger) -> Vec<Event> {
             format!("{name} refuses publishes: disk full, since {min_free} MiB are to stay free");
     }
     events
+}
+
+/// Whether advice about NSQ's libraries applies to a channel. The user's program counts before the plan's consumers.
+fn is_consumed_over_nsq(ledger: &Ledger, queue: &str) -> bool {
+    if let Some(via) = ledger.outside.consumed.get(queue) {
+        return *via == Via::Nsq;
+    }
+    let speak_http = ledger.conduct.channels.get(queue).is_some_and(|it| it.speak_http);
+    !speak_http && !ledger.messages(queue).any(|it| is_made_up(&it.id))
 }
 
 fn verdict(plan: &Plan, report: &Report, ledger: &Ledger) -> String {
@@ -190,7 +188,7 @@ impl Report {
             self.fail("lost", &format!("{queue}: {many} arrived without the header of their publish"));
         }
         let late = those(|it| it.finished.is_some_and(|(_, attempt)| attempt > 5));
-        if late > 0 && ledger.outside.consumed.get(queue) != Some(&Via::Amqp) {
+        if late > 0 && is_consumed_over_nsq(ledger, queue) {
             self.notes.push(format!(
                 "{queue}: {} finished after five attempts. By default, pynsq and go-nsq drop those unhandled",
                 counted(late, "message")
@@ -248,6 +246,7 @@ impl Report {
             _ if backlog.is_paused => ("It is paused", false),
             // A test of a producer needs no consumer, and a simulation has only those that it was given.
             (false, _) => ("It never had a consumer", !plan.producers.is_empty() && !plan.is_simulated()),
+            (true, 0) if !is_consumed_over_nsq(ledger, queue) => ("Its consumers have not reconnected", true),
             (true, 0) => (
                 "Its consumers have not reconnected; some libraries wait a minute (bruit help consuming)",
                 true,
@@ -310,5 +309,39 @@ fn series(Run { plan, ledger, axis, .. }: &Run<'_>, queue: &str, waits: &Waits) 
         published: per_second(axis.tally(published)),
         finished: per_second(axis.tally(ledger.messages(queue).filter_map(|it| Some(it.finished?.0)))),
         waiting: waits.waiting(*axis).iter().map(|count| count * bundle).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{
+        fault::{Fault, Kind, Target},
+        plan::Mode,
+        scene::Scene,
+    };
+
+    #[test]
+    fn only_a_consumer_over_nsq_hears_of_nsqs_libraries() {
+        for via in [Via::Nsq, Via::Http, Via::Fifo, Via::Amqp] {
+            let mut scene = Scene::new("");
+            scene.ledger.outside.note_consumer("orders/billing", via, 0);
+            let (id, _) = scene.deliver("orders/billing", "a");
+            scene.ledger.channel("orders/billing").entry(id).and_modify(|it| it.finished = Some((0, 6)));
+            let notes = report(&scene.plan, 1, &scene.ledger, 0, "").notes;
+            assert_eq!(notes.concat().contains("pynsq"), via == Via::Nsq);
+        }
+    }
+
+    #[test]
+    fn a_fault_that_has_waited_beyond_the_plan_has_its_real_time() {
+        let mut scene = Scene::in_mode(Mode::Real { nodes: 3, has_program: true }, "faults = 'jobs'");
+        let kill = Fault::new(Duration::from_hours(2), Kind::Kill, "program", Target::Program);
+        scene.ledger.faults.insert(0, (kill, 7_200_000));
+        scene.ledger.ended = Some(7_201_000);
+        let report = report(&scene.plan, 1, &scene.ledger, 7_202_000, "");
+        assert_eq!((report.faults, report.length_ms), (vec!["2h kill program".to_owned()], 7_201_000));
     }
 }

@@ -137,7 +137,8 @@ pub struct Delivered {
     pub(crate) first: u64,
     /// When a consumer in this process first took it out of its buffer. Other programs do not tell.
     begun: Option<u64>,
-    attempts: u16,
+    /// The attempt of its last delivery.
+    pub attempts: u16,
     pub(crate) repeated: bool,
     /// The time and the attempt at which a consumer first sent FIN, whether or not that reached the node.
     pub finished: Option<(u64, u16)>,
@@ -527,7 +528,7 @@ impl Delivered {
     }
 
     /// The place of its first delivery among all of the run.
-    pub(crate) fn place(&self) -> u64 {
+    pub fn place(&self) -> u64 {
         self.steps.first().map_or(0, |step| step.place)
     }
 

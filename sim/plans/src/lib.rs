@@ -21,6 +21,7 @@ pub mod id;
 pub mod json;
 pub mod judge;
 mod late_ok;
+mod late_receive;
 pub mod ledger;
 pub mod line;
 pub mod loss;

@@ -13,7 +13,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::{
     id::Id,
-    timing::Timing,
+    timing::{Moment, Timing},
     trap::{Trap, Workload},
 };
 
@@ -222,6 +222,9 @@ impl Outside {
     /// The program gets a message with the fingerprint `body`.
     pub(crate) fn begin_job(&mut self, queue: &str, id: &Id, body: u64, is_first_delivery: bool, now: u64) {
         let workload = self.workloads.entry(queue.to_owned()).or_default();
+        if self.timing.outlasted.remove(id) && workload.open.contains_key(id) {
+            self.timing.made.insert(Moment::LateReceive);
+        }
         self.is_at_repeat = !workload.begin(id, body, is_first_delivery, now);
         if !self.is_at_repeat {
             self.trap.meet_delivery(queue, id);

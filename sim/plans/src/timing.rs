@@ -1,6 +1,8 @@
-//! How `jobs` changes when things reach the user's program: late `OK`s, crowds of jobs, and leases that end early. Pure.
+//! How `jobs` changes when things reach the user's program: late `OK`s and receives, crowds of jobs, and leases that end early. Pure.
 
 use std::collections::BTreeSet;
+
+use crate::id::Id;
 
 /// For how long a job whose lease has ended is held, so that its next delivery comes with it.
 const SECOND_DELIVERY_MS: u64 = 400;
@@ -16,6 +18,12 @@ pub struct Timing {
     pub overtaken: BTreeSet<u64>,
     /// The channels whose next new job is to lose its lease.
     pub leases_to_end: BTreeSet<String>,
+    /// The channels that the program has asked for more while it held a new job.
+    pub asked_ahead: BTreeSet<String>,
+    /// Those whose next such receive is to outlast the leases of those jobs.
+    pub receives_to_delay: BTreeSet<String>,
+    /// The messages to which that has happened.
+    pub(crate) outlasted: BTreeSet<Id>,
     /// Until when nothing reaches the program's consumers.
     pub closed_until: u64,
     pub made: BTreeSet<Moment>,
@@ -29,6 +37,7 @@ pub enum Moment {
     KillAfterAck,
     LateOk,
     LostOk,
+    LateReceive,
     ExpiredLease,
 }
 

@@ -60,8 +60,8 @@ class Check(Case):
 
     def test_the_manuals_check_finds_double_charges(self):
         said = self.bill([f"--check={sys.executable} check.py"], "", 0, code=5)
-        self.assertRegex(said, r'order (\d+) was charged \d times\nThe check says "\1", which fits this message of orders:\n  \S+  published')
-        self.assertRegex(said, r"(?s)ack_lost: (\w+) in billing.*delivered: \1 .*\n--seed 7 draws these faults again:\n  \S+ disconnect billing")
+        self.assertRegex(said, r'order (\d+) was charged \d times\nA guess: .* "\1" may be the "number" of this message of orders:\n  \S+  published')
+        self.assertRegex(said, r"(?s)ack_lost: (\w+) in billing.*delivered: \1 .*\n--seed 7 draws these faults again[^\n]*\n  \S+ disconnect billing")
         self.assertEqual(self.report["failed"], ["check"])
 
     def test_a_right_program_passes_once_its_follow_ups_are_done(self):

@@ -66,12 +66,17 @@ producers.shop = {{ topic = "orders", rate = "2/s", protocol = "{way}" }}
             report, seen = json.loads(Path(folder, "run.json").read_text()), witness(Path(folder, "diary"))
 
         self.assertEqual({*report["tested"], *report["not_tested"]}, SITUATIONS)
-        self.assertIn("partial batch", report["not_tested"])
         self.assertEqual(report["lost"], 0, said)
         self.assertRegex(said, r'\n  (\w{32})\n(.*\n)?The check says "\1", which fits this message of orders:\n  \S+  published')
         self.assertNotRegex(said, "falls behind|Finish a message only")
 
-        unproven = set(report["not_tested"]) - {"partial batch"}
+        stops = re.findall(r"(?m)^\d:\d\d  (kill program|restart program|the program is started again)$", said)
+        self.assertEqual(stops[1::2], ["the program is started again"] * len(stops[::2]), said)
+        self.assertLess(report["timeline"]["faults"][-1][0], report["length_ms"])
+
+        impossible = {"partial batch"} if way in ("http", "sqs") else {"partial batch", "late receive"}
+        self.assertLessEqual(impossible, set(report["not_tested"]))
+        unproven = set(report["not_tested"]) - impossible
         unproven |= {situation for situation, sign in seen.items() if not sign}
         left = report["channels"][f"orders/{CHANNELS[way]}"]["left"]
         if not re.search(rf"(?s): {left} messages? left unfinished when the program exited.*It ran with {left} ", said):

@@ -1,6 +1,6 @@
 //! What the plan `jobs` does to the user's program, besides the [moments](super::moments) of its stops.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
 use bruit_env::exit::Exiting;
 use bruit_plans::fault::{Fault, Kind, Target};
@@ -8,13 +8,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Nemesis,
-    moments::{HANG_UP, TURNS},
+    moments::{HANG_UP, JOBS_TRIED, TURNS},
     strike::{Skipped, Stage, Strike},
 };
 use crate::{
     ledger::{Delivered, Ledger},
     outside::{Redelivery, Sigterm},
     plan::Intensity,
+    timing::Moment,
     trap::Trap,
 };
 
@@ -96,6 +97,7 @@ impl Nemesis {
         if self.is_worker() && !self.board.ledger.lock().outside.ends_itself {
             self.gather_jobs(strike).await;
             self.expire_leases(strike).await;
+            self.delay_receives(strike).await;
         }
         if self.board.ledger.lock().outside.has_published {
             self.board.ledger.lock().outside.timing.oks_to_delay = LATE_OKS;
@@ -114,18 +116,41 @@ impl Nemesis {
         pause(strike, GATHERING + PAUSE).await;
     }
 
-    /// A program may rely on the policy `concurrency` for as long as it keeps its leases.
+    /// The channels whose leases may end early. A program may rely on the policy `concurrency` for as long as it keeps them.
+    fn expirable(&self, ledger: &Ledger) -> BTreeSet<String> {
+        let queues = ledger.outside.consumed.keys().filter(|queue| {
+            self.can_repeat(ledger, queue) && !ledger.has_policy(&self.board.plan, queue, "concurrency")
+        });
+        queues.cloned().collect()
+    }
+
     async fn expire_leases(&self, strike: &Strike<'_>) {
         {
             let ledger = &mut *self.board.ledger.lock();
-            let queues = ledger.outside.consumed.keys().filter(|queue| {
-                self.can_repeat(ledger, queue) && !ledger.has_policy(&self.board.plan, queue, "concurrency")
-            });
-            ledger.outside.timing.leases_to_end = queues.cloned().collect();
+            ledger.outside.timing.leases_to_end = self.expirable(ledger);
         }
         self.await_program(strike, |outside| outside.timing.leases_to_end.is_empty()).await;
         self.board.ledger.lock().outside.timing.leases_to_end.clear();
         pause(strike, PAUSE).await;
+    }
+
+    /// Have a receive outlast the leases of the jobs that the program holds. Those may be done before they come again.
+    async fn delay_receives(&self, strike: &Strike<'_>) {
+        let queues = {
+            let ledger = self.board.ledger.lock();
+            &self.expirable(&ledger) & &ledger.outside.timing.asked_ahead
+        };
+        for _ in 0..JOBS_TRIED {
+            self.board.ledger.lock().outside.timing.receives_to_delay.clone_from(&queues);
+            self.await_program(strike, |outside| outside.timing.receives_to_delay.is_empty()).await;
+            if mem::take(&mut self.board.ledger.lock().outside.timing.receives_to_delay) == queues {
+                return;
+            }
+            pause(strike, PAUSE).await;
+            if self.board.ledger.lock().outside.timing.made.contains(&Moment::LateReceive) {
+                return;
+            }
+        }
     }
 
     /// Have a fault of `jobs` wait for the program, or say why it is left out.

@@ -25,8 +25,8 @@ const START_WAIT: Duration = Duration::from_secs(30);
 const MOMENT_WAIT: Duration = Duration::from_secs(2);
 /// At how many moments kills strike in turn.
 pub(super) const TURNS: usize = 4;
-/// How many jobs may end before a stop has met one.
-const JOBS_TRIED: usize = 3;
+/// How many jobs may end before a fault has met one.
+pub(super) const JOBS_TRIED: usize = 3;
 /// No timer meets the middle of a shorter job.
 const SHORTEST_JOB_MS: u64 = 5;
 /// What is assumed until the program has finished one.
@@ -270,6 +270,7 @@ impl Nemesis {
         let endings =
             leases.into_iter().map(|(receipt, queue)| Ending { receipt, queue, delay: Duration::ZERO });
         self.board.spawn(Observer::new(&self.board).end_leases(endings.collect()));
+        self.mention(strike.stage, "the program is started again");
         program.start()
     }
 }

@@ -190,7 +190,10 @@ impl Recorder<'_> {
             count(&message["Attributes"]["SentTimestamp"]).unwrap_or(self.ledger.began.unwrap_or(0) + sent);
 
         let timestamp = (sent_ms as i64).saturating_mul(1_000_000);
-        let view = MessageView { timestamp, body: &body, ..received.view() };
+        // Nor is it told the attempt.
+        let earlier = self.ledger.message(queue, &received.id).map_or(0, |it| it.attempts);
+        let attempts = received.attempts.unwrap_or(earlier.saturating_add(1));
+        let view = MessageView { timestamp, attempts, body: &body, ..received.view() };
         self.ledger.delivered(queue, &view, self.party, self.now);
         self.ledger.receipts.insert(received.receipt.to_owned(), received.id);
         if self.is_of_program {
@@ -202,7 +205,7 @@ impl Recorder<'_> {
 /// A message in the answer to a receive.
 pub(crate) struct Received<'a> {
     id: Id,
-    attempts: u16,
+    attempts: Option<u16>,
     body: &'a str,
     pub(crate) receipt: &'a str,
 }
@@ -211,14 +214,14 @@ impl<'a> Received<'a> {
     pub(crate) fn of(message: &'a Value) -> Option<Self> {
         Some(Self {
             id: short_id(text(&message["MessageId"])).as_bytes().try_into().ok()?,
-            attempts: count(&message["Attributes"]["ApproximateReceiveCount"]).unwrap_or(1) as u16,
+            attempts: count(&message["Attributes"]["ApproximateReceiveCount"]).map(|it| it as u16),
             body: text(&message["Body"]),
             receipt: text(&message["ReceiptHandle"]),
         })
     }
 
     pub(crate) fn view(&self) -> MessageView<'_> {
-        let body = self.body.as_bytes();
-        MessageView { timestamp: 0, attempts: self.attempts, id: &self.id, headers: Headers::default(), body }
+        let (attempts, body) = (self.attempts.unwrap_or(1), self.body.as_bytes());
+        MessageView { timestamp: 0, attempts, id: &self.id, headers: Headers::default(), body }
     }
 }

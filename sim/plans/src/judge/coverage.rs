@@ -29,6 +29,11 @@ impl Report {
     /// Name the messages that the program does not owe and has not finished, since a check may miss their work.
     pub(super) fn note_unfinished(&mut self, Run { ledger, .. }: &Run<'_>) {
         for (queue, left) in ledger.unfinished_follow_ups().filter(|_| ledger.outside.is_service) {
+            // It may have finished them before it exited.
+            let left = ledger.outside.left_at_exit.get(queue).map_or(left, |at_exit| left.min(*at_exit));
+            if left == 0 {
+                continue;
+            }
             let left = counted(left, "message");
             self.notes.push(format!(
                 "{queue}: {left} left from after the plan's end. A longer settle waits for more"

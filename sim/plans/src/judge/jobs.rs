@@ -2,8 +2,9 @@
 //!
 //! A publish that is retried may be stored twice, under two ids. Equal bodies alone do not show that, since they may be
 //! published on purpose. It takes the same key too, or a producer of the plan that has meant to send the body once.
+//! That bar is for failing a run. To say what a check has seen, a body that was retried until its only `OK` will do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Run;
 use crate::{
@@ -25,6 +26,21 @@ enum Identity<'a> {
 
 /// The jobs that a channel has delivered, the earliest first.
 pub(super) fn of<'a>(run: &Run<'a>, queue: &str) -> Vec<Job<'a>> {
+    group(run, queue, &BTreeSet::new())
+}
+
+/// The same, but messages without a key are also one job if their body was sent several times and got one `OK`.
+pub(super) fn with_retries<'a>(run: &Run<'a>, queue: &str) -> Vec<Job<'a>> {
+    let mut oks = BTreeMap::<u64, usize>::new();
+    for body in run.ledger.publishes(queue).iter().flat_map(|it| &it.bodies) {
+        *oks.entry(*body).or_default() += 1;
+    }
+    let attempts = run.ledger.attempts.get(topic_of(queue));
+    oks.retain(|body, oks| *oks == 1 && attempts.is_some_and(|all| all.of(*body).count() > 1));
+    group(run, queue, &oks.into_keys().collect())
+}
+
+fn group<'a>(run: &Run<'a>, queue: &str, retried: &BTreeSet<u64>) -> Vec<Job<'a>> {
     let meant = times_meant(run.plan, run.ledger, queue);
     // What the program publishes again after an `OK` is no retry. A job may send itself on, with its headers.
     let is_reused = |key: &String| {
@@ -39,6 +55,7 @@ pub(super) fn of<'a>(run: &Run<'a>, queue: &str) -> Vec<Job<'a>> {
         let identity = match &message.key {
             _ if meant.get(&message.body) == Some(&1) => Identity::Body,
             Some(key) if !is_reused(key) => Identity::Key(key),
+            None if retried.contains(&message.body) => Identity::Body,
             _ => Identity::Id(message.id),
         };
         jobs.entry((message.body, identity)).or_default().push(message);

@@ -56,7 +56,7 @@ const LIFE: [Step; 5] = [
     // The delivery.
     Step {
         program_dies: &[INTERRUPTED_JOB],
-        late: &[OVERTAKEN_JOB],
+        late: &[OVERTAKEN_JOB, LATE_RECEIVE],
         never: &[INTERRUPTED_JOB],
         second_copy: &[COPIES_AT_ONCE],
         another_job: &[JOBS_AT_ONCE],
@@ -151,6 +151,17 @@ const OVERTAKEN_JOB: Situation = Situation {
     find: |seen| {
         let is_overtaken = |queue: &str, jobs: &[Job<'_>]| has_overtaken(seen, queue, jobs);
         seen.channel(is_overtaken, "no job is known to have come after a later one")
+    },
+};
+
+const LATE_RECEIVE: Situation = Situation {
+    name: "late receive",
+    find: |seen| {
+        let missed = match seen.outside().timing.asked_ahead.is_empty() {
+            true => "the program never asked for more over HTTP or SQS while it held a job",
+            false => "no job came again that the program held while it asked for more",
+        };
+        seen.moment(Moment::LateReceive, missed)
     },
 };
 
@@ -339,5 +350,25 @@ mod tests {
         assert_eq!(tested("+a +a -a -a"), ["copies at once"]);
         assert_eq!(tested("+a -a +a -a"), ["redelivery"]);
         assert!(tested("+a +b -b +a -a").is_empty(), "the first delivery may not have arrived");
+    }
+
+    #[test]
+    fn a_retry_without_a_key_is_a_duplicate_to_a_check_and_a_second_publish_is_not() {
+        for (is_retry, has_check) in [(true, true), (true, false), (false, true)] {
+            let mut scene = Scene::in_mode(Mode::Real { nodes: 3, has_program: true }, "");
+            scene.ledger.conduct.has_check = has_check;
+            if is_retry {
+                scene.send("a")
+            } else {
+                scene.publish("a")
+            }
+            scene.now += 10;
+            scene.publish("a");
+            scene.deliver_as("orders/billing", "a", &[b'1'; 16]);
+            scene.deliver_as("orders/billing", "a", &[b'2'; 16]);
+            let log = "orders/billing 1111111111111111";
+            let tested = report(&scene.plan, 1, &scene.ledger, scene.now, log).tested;
+            assert_eq!(tested.contains(&"duplicate publish"), is_retry && has_check);
+        }
     }
 }

@@ -37,8 +37,9 @@ impl<'a> Seen<'a> {
     pub(super) fn of(run: &'a Run<'a>, log: &'a Log<'a>) -> Self {
         let queues = run.ledger.channels.keys().map(|queue| (queue, log.work.get(queue.as_str())));
         let seen = queues.filter(|(_, work)| work.is_some() || run.ledger.conduct.has_check);
-        let channels =
-            seen.map(|(queue, work)| Channel { queue, work, jobs: jobs::of(run, queue) }).collect();
+        // In a log, work that is repeated after a retry without a key fails nothing.
+        let jobs = if run.ledger.conduct.has_check { jobs::with_retries } else { jobs::of };
+        let channels = seen.map(|(queue, work)| Channel { queue, work, jobs: jobs(run, queue) }).collect();
         Self { run, log, channels }
     }
 

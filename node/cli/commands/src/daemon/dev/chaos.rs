@@ -24,7 +24,7 @@ use clap::Args;
 use tokio::{
     select,
     sync::oneshot,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
@@ -105,6 +105,7 @@ pub(super) async fn run(
     let (nemesis, ports) = bruit_chaos::start(&plan, seed, configs.collect(), args.port).await?;
     say(&format!("{} in one process, {root}", counted(plan.nodes.len() as u64, "node")));
     let (length, msg_timeout) = (show_duration(plan.length), show_duration(plan.config.limits.msg_timeout));
+    let length = if plan.aims_at_jobs() { format!("at least {length}") } else { length };
     say(&format!("{}, {length}, seed {seed}. A message times out after {msg_timeout} here.", path.display()));
     if args.chaos.wait {
         nemesis.examiner().note_wait();
@@ -179,18 +180,20 @@ async fn exercise(
             () = async {}, if program.is_none() && plan.has_consumers() => {}
             () = sleep(START_TIMEOUT), if program.is_some() => {}
         }
+        let began = Instant::now();
         nemesis.run(program.as_ref(), &cut_short, say).await?;
+        let over = format!("the faults are over after {}", span(began.elapsed().as_millis() as u64));
         let was_cut = cut_short.is_told();
         if program.is_none() && !args.once {
-            say("the faults are over; Ctrl-C ends the mesh and shows the report");
+            say(&format!("{over}; Ctrl-C ends the mesh and shows the report"));
             cut_short.told().await;
         }
         if args.chaos.wait && !was_cut {
-            say("the faults are over; waiting for the program to exit");
+            say(&format!("{over}; waiting for the program to exit"));
             cut_short.told().await;
         }
         if !cut_short.is_told() {
-            say(&format!("the faults are over; up to {} to finish what is left", show_duration(plan.settle)));
+            say(&format!("{over}; up to {} to finish what is left", show_duration(plan.settle)));
             nemesis.examiner().awaited().iter().for_each(|line| say(line));
         }
         nemesis.settle(&cut_short).await?;
@@ -289,7 +292,7 @@ fn show(report: &Report, code: Option<u8>) {
         say(example.trim_end());
     }
     if report.failed.contains(&"check") {
-        say(&format!("--seed {} draws these faults again:", report.seed));
+        say(&format!("--seed {} draws these faults again, though their times may differ:", report.seed));
         report.faults.iter().for_each(|fault| say(&format!("  {fault}")));
     }
     if let Some(unchecked) = report.unchecked().filter(|_| code.is_none() && report.findings.is_empty()) {
