@@ -118,6 +118,33 @@ fn a_replay_after_a_failover_warns_only_if_history_is_missing() {
 }
 
 #[test]
+fn a_replica_warns_of_what_it_has_dropped_and_not_of_its_owners_starts() {
+    let mut mesh = copying(2, &options());
+    mesh[0].kill();
+    start_again(&mut mesh, 0);
+    set_policy(&mesh, "t", "keep", "7d");
+    // Finished messages would stay for a while in so young a mesh.
+    mesh[0].client().publish_all("plain", &["a", "b"]);
+    run(&mesh[0], "topic empty plain --yes");
+    for topic in ["t", "plain", "idle"] {
+        mesh.iter().for_each(|node| drop(node.consumer(topic, "c", 0)));
+    }
+    make_history(&mesh[0], 30);
+    destroy(&mut mesh[0]);
+    wait_for_history(&mesh[1], 30);
+
+    for whole in ["t", "idle"] {
+        let said = run(&mesh[1], &format!("replay {whole}/c --from -1h --dry-run"));
+        assert!(!said.contains("no longer"), "{said}");
+    }
+    for command in ["replay plain/c --from -1h --dry-run", "peek plain --from -1h"] {
+        let said = run(&mesh[1], command);
+        assert!(said.contains("plain no longer has all messages"), "{command}: {said}");
+    }
+    assert!(asked(&mesh[1], &["find", "plain", "a"]).stdout.contains("their node is away"));
+}
+
+#[test]
 fn history_outlives_two_retirements_in_a_row() {
     let mut mesh = Mesh::start_with(1, &options());
     set_policy(&mesh, "t", "keep", "7d");

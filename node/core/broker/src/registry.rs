@@ -266,7 +266,7 @@ impl Broker {
         self.check_room_for(name)?;
         let unknown = floors.unknown(name);
         let topic = Topic::new(name.clone(), Arc::clone(&self.shared), unknown.clone(), is_restored);
-        topic.created(unknown.start);
+        topic.created(unknown);
         // Hold back messages before the topic can be found. Otherwise a message could miss a channel that is still
         // to be created. Wait before asking, because the answer may come before `must_ask` returns.
         topic.wait();
@@ -319,7 +319,7 @@ impl Broker {
         self.set_private_policies(&mut private, name, policies);
         let unknown = floors.unknown(name);
         let topic = Topic::new(name.clone(), Arc::clone(&self.shared), unknown.clone(), false);
-        topic.created(unknown.start);
+        topic.created(unknown);
         match topic.channel_or_create(channel) {
             Ok(channel) => channel.note_beginning(),
             Err(refused) => {

@@ -395,10 +395,10 @@ impl Topic {
         (self.change(&mut core, None, Op::TopicDeleted { end }), next)
     }
 
-    /// Record in the journal that the topic exists.
-    pub(super) fn created(self: &Arc<Self>, first: u64) {
+    /// Record in the journal that the topic exists. Its first message gets the number behind the `unknown` ones.
+    pub(super) fn created(self: &Arc<Self>, unknown: Range<u64>) {
         let mut core = self.core.lock();
-        self.change(&mut core, None, Op::TopicCreated { first });
+        self.change(&mut core, None, Op::TopicCreated { first: unknown.start, unused: unknown.end });
     }
 
     fn change(&self, core: &mut Core, channel: Option<&ChannelName>, op: Op) -> Ticket {

@@ -1,11 +1,12 @@
-//! Changes to topics and channels. On disk each is a byte and two numbers (see `FORMAT.md`); only this file knows what
+//! Changes to topics and channels. On disk each is a byte and three numbers (see `FORMAT.md`); only this file knows what
 //! the numbers mean.
 
 /// A change to a topic or channel. Changes are numbered, so that replay after a checkpoint applies each one once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Op {
-    /// The topic exists, and its sequence numbers start at `first`.
-    TopicCreated { first: u64 },
+    /// The topic exists, and its sequence numbers start at `first`. So many numbers are `unused` below its next message, and all
+    /// others have had one; 0 if the writer does not know.
+    TopicCreated { first: u64, unused: u64 },
     /// The topic is gone. It used the sequence numbers below `end`.
     TopicDeleted { end: u64 },
     /// Fan-out stops at `mark`, or resumes.
@@ -32,7 +33,7 @@ impl Op {
     /// The change's byte, and the fields that `FORMAT.md` calls `a` and `b`.
     pub const fn encode(self) -> (u8, u64, u64) {
         match self {
-            Self::TopicCreated { first } => (1, first, 0),
+            Self::TopicCreated { first, .. } => (1, first, 0),
             Self::TopicDeleted { end } => (2, end, 0),
             Self::TopicPaused { mark, paused } => (3, mark, paused as u64),
             Self::TopicEmptied { from, to } => (4, from, to),
@@ -45,10 +46,18 @@ impl Op {
         }
     }
 
-    /// The inverse of [`encode`](Self::encode). `None` if only a newer version knows the change.
-    pub(crate) const fn decode(byte: u8, a: u64, b: u64) -> Option<Self> {
+    /// The field `c`, which 0.7.0 leaves at 0 and does not read.
+    pub(crate) const fn extra(self) -> u64 {
+        match self {
+            Self::TopicCreated { unused, .. } => unused,
+            _ => 0,
+        }
+    }
+
+    /// The inverse of those two. `None` if only a newer version knows the change.
+    pub(crate) const fn decode(byte: u8, a: u64, b: u64, c: u64) -> Option<Self> {
         Some(match (byte, b) {
-            (1, 0) => Self::TopicCreated { first: a },
+            (1, 0) => Self::TopicCreated { first: a, unused: c },
             (2, 0) => Self::TopicDeleted { end: a },
             (3, 0 | 1) => Self::TopicPaused { mark: a, paused: b == 1 },
             (4, _) => Self::TopicEmptied { from: a, to: b },

@@ -345,7 +345,7 @@ impl NewRecord<'_> {
                 let (_, a, b) = op.encode();
                 out.extend_from_slice(&a.to_le_bytes());
                 out.extend_from_slice(&b.to_le_bytes());
-                out.extend_from_slice(&[0; 8]);
+                out.extend_from_slice(&op.extra().to_le_bytes());
             }
             Self::Index { runs, .. } => {
                 for run in runs {
@@ -529,7 +529,7 @@ fn parse(whole: &[u8], kind: u8, change: u8) -> Option<Record<'_>> {
         }
         (KIND_CONTROL, change) => {
             let (a, b) = (u64_at(body, 0)?, u64_at(body, 8)?);
-            let op = Op::decode(change, a, b)?;
+            let op = Op::decode(change, a, b, u64_at(body, 16).unwrap_or(0))?;
             Record::Control { topic, channel, op, number: first }
         }
         (KIND_INDEX, 0) => Record::Index { topic, runs: Runs::new(body, count)? },

@@ -96,7 +96,7 @@ impl Replay {
             }
             let channels = std::mem::take(&mut state.channels).into_iter();
             let channels = channels.map(|channel| ChannelReplay::new(channel, state.mark)).collect();
-            (state.name.clone(), TopicReplay { state, runs: RunList::default(), channels })
+            (state.name.clone(), TopicReplay { state, channels, ..TopicReplay::default() })
         });
         let EncodedTopics { floors, beginnings, replays, .. } = encoded;
         let mut replay =

@@ -156,6 +156,12 @@ impl Replicas {
         self.get(name).map_or(0, |topic| topic.state.control)
     }
 
+    /// How many messages the owner of a replica has had below the number `end`, whether or not they came here. `None` if it has not
+    /// said so since this node started.
+    pub fn published_below(&self, name: &TopicKey, end: u64) -> Option<u64> {
+        self.get(name)?.published_below(end)
+    }
+
     fn get(&self, name: &TopicKey) -> Option<Cow<'_, TopicReplay>> {
         let packed =
             || self.packed.get(name.as_str()).map(|bytes| Cow::Owned(unpacked(name.as_str(), bytes)));
@@ -328,15 +334,16 @@ fn unpacked(key: &str, bytes: &[u8]) -> TopicReplay {
 }
 
 /// Append the records that tell another node the state of a topic, its messages left out. The changes among them
-/// get the numbers from `number` on, of which there are at most [`CHANGES_MAX`].
-pub fn describe(state: &TopicState, number: u64, stamp: u64, out: &mut AlignedBuf) {
+/// get the numbers from `number` on, of which there are at most [`CHANGES_MAX`]. The topic has had so many `earlier` messages.
+pub fn describe(state: &TopicState, earlier: Option<u64>, number: u64, stamp: u64, out: &mut AlignedBuf) {
     let topic = state.name.as_str();
     let mut numbers = number..;
     let mut change = |channel: &str, op, out: &mut AlignedBuf| {
         let number = numbers.next().unwrap_or(u64::MAX);
         NewRecord::Control { topic, channel, op, number }.encode(stamp, out);
     };
-    change("", Op::TopicCreated { first: state.next }, out);
+    let unused = earlier.map_or(0, |count| state.next.saturating_sub(count));
+    change("", Op::TopicCreated { first: state.next, unused }, out);
     change("", Op::TopicPaused { mark: state.mark, paused: state.paused }, out);
     for channel in &state.channels {
         let name = channel.name.as_str();
@@ -472,7 +479,7 @@ mod tests {
             (TopicKey::replica(7, &"t".parse().unwrap()).unwrap(), Replicas::default());
         let topic = name.as_str();
         let control = |channel, op, number| Record::Control { topic, channel, op, number };
-        replicas.apply(1, 0, 0, &control("", Op::TopicCreated { first: 0 }, 1));
+        replicas.apply(1, 0, 0, &control("", Op::TopicCreated { first: 0, unused: 0 }, 1));
         replicas.apply(1, 0, 0, &control("c.dead", Op::ChannelCreated { first: 0, follows: false }, 2));
         let mut records = AlignedBuf::default();
         let redeliveries = [Redelivery { span: Span { first: 3, count: 2 }, due: 9 }];
@@ -493,8 +500,26 @@ mod tests {
         assert_eq!((state.channels[0].next, &state.channels[0].held), (u64::MAX, &held));
         assert_eq!(state.channels[0].finished, [(7, 8)], "what it has finished itself");
         let mut out = AlignedBuf::default();
-        describe(&state, 1, 1, &mut out);
+        describe(&state, None, 1, 1, &mut out);
         assert!(out.as_slice().len() < 4096);
+    }
+
+    #[test]
+    fn the_owners_count_goes_on_with_the_numbers_until_a_description_lacks_it() {
+        let (name, mut replicas) =
+            (TopicKey::replica(7, &"t".parse().unwrap()).unwrap(), Replicas::default());
+        let state = TopicState { name: name.to_string(), next: 100, ..TopicState::default() };
+        for (number, earlier, expected) in [(1, Some(0), Some(5)), (10, Some(30), Some(35)), (20, None, None)]
+        {
+            let mut records = AlignedBuf::default();
+            describe(&state, earlier, number, 1, &mut records);
+            for found in Walk::new(records.as_slice(), 1, 0) {
+                if let Found::Record { record, .. } = found {
+                    replicas.apply(1, 0, 0, &record);
+                }
+            }
+            assert_eq!(replicas.published_below(&name, 105), expected);
+        }
     }
 
     #[test]

@@ -179,7 +179,7 @@ fn tell_reach(found: &Found, selection: &Selection, is_text_too: bool) {
         let reach = found.oldest_ms.map(|ms| format!("; the oldest that is stored is from {}", second(ms)));
         remark!("bruit: found {count}, having searched {searched}{sought}{}", reach.unwrap_or_default());
     }
-    for (topic, Gone { before_ms, why }) in found.gone.iter().filter(|_| !found.more) {
+    for (topic, Gone { before_ms, why, .. }) in found.gone.iter().filter(|_| !found.more) {
         remark!(
             "bruit: {} may lack messages from before {}: {}",
             printable(topic),

@@ -78,7 +78,7 @@ impl Description {
                 Record::Index { runs, .. } => {
                     topic.present.extend(runs.iter().map(|run| (run.span.first, run.span.end())))
                 }
-                Record::Control { op: Op::TopicCreated { first }, number, .. } => {
+                Record::Control { op: Op::TopicCreated { first, .. }, number, .. } => {
                     (topic.next, topic.change, topic.last_change) = (first, number, number)
                 }
                 Record::Control { op, number, .. } => {
@@ -236,11 +236,13 @@ impl Outgoing<'_> {
         let replays = topic.replication().known_replays();
         let mut state = topic.replication().state_to_replicate()?;
         leave_out_schedules(topic, &mut state, self.broker.clock().wall());
+        let mut earlier = Some(state.message_count);
         if topic.key().is_replica() {
             self.complete_from_copy(topic, &mut state);
+            earlier = self.broker.replicas().published_below(topic.key(), state.next);
         }
         let mut records = AlignedBuf::default();
-        replicas::describe(&state, changes, stamp, &mut records);
+        replicas::describe(&state, earlier, changes, stamp, &mut records);
         known_replays::describe(&state.name, &replays, stamp, &mut records);
         Some(Chunk { stamp, records: records.freeze() })
     }
@@ -304,12 +306,13 @@ impl ReplicaStore<'_> {
         let (stamp, mut records) = (1, AlignedBuf::default());
         let replays = self.broker.replicas.lock().known_replays(name);
         let state = self.state(name)?;
-        replicas::describe(&state, state.control, stamp, &mut records);
+        let earlier = self.published_below(name, state.next);
+        replicas::describe(&state, earlier, state.control, stamp, &mut records);
         if self.broker.shared().store.doubts().contains(name) {
             // The copy may have lost the messages of a replay, so it names none. Nor does it claim any change, by the first
             // record here. The second keeps the highest number for readers that begin counting anew.
             let (topic, channel) = (name.as_str(), "");
-            let op = Op::TopicCreated { first: state.next };
+            let op = Op::TopicCreated { first: state.next, unused: 0 };
             NewRecord::Control { topic, channel, op, number: 0 }.encode(stamp, &mut records);
             let op = Op::TopicPaused { mark: state.mark, paused: state.paused };
             NewRecord::Control { topic, channel, op, number: state.control }.encode(stamp, &mut records);

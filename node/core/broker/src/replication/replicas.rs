@@ -90,6 +90,17 @@ impl<'a> ReplicaStore<'a> {
         self.broker.replicas.lock().state(key)
     }
 
+    /// How many messages the owner of a replica has had below the number `end`, if it has said so.
+    pub fn published_below(&self, key: &TopicKey, end: u64) -> Option<u64> {
+        self.broker.replicas.lock().published_below(key, end)
+    }
+
+    /// A snapshot of a replica that no failover serves, because none of its messages is left.
+    pub fn exhausted(&self, key: &TopicKey) -> Option<Arc<Topic>> {
+        let is_exhausted = self.broker.served.get(key.as_str()).is_none() && self.messages(key) == 0;
+        is_exhausted.then(|| self.replica_reader(key)).flatten()
+    }
+
     /// The number of a replica's next change.
     pub(super) fn next_change_of(&self, key: &TopicKey) -> u64 {
         let last = self.broker.replicas.lock().last_change(key);

@@ -27,7 +27,7 @@ fn described(name: &TopicKey, channels: &[(&str, u64)], number: u64) -> Chunk {
     let name = name.as_str().to_owned();
     let state = TopicState { name, next: 9, channels: channels.collect(), ..TopicState::default() };
     let mut records = AlignedBuf::default();
-    replicas::describe(&state, number, 1, &mut records);
+    replicas::describe(&state, None, number, 1, &mut records);
     Chunk { stamp: 1, records: records.freeze() }
 }
 

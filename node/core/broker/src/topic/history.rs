@@ -295,40 +295,27 @@ impl History<'_> {
     /// The time before which the topic may no longer have all that was published, in milliseconds since 1970. `None` if it has
     /// everything. When the missing messages were published is not known, only that they came before the next one that is there.
     pub async fn gone_before_ms(&self) -> Option<u64> {
-        // A replica has no count of what came before it began. But the numbers that the owner's starts have left out stay unknown,
-        // whereas a message that was deleted, or never sent here, has been finished.
-        let left_out = match self.topic.key().is_replica() {
-            true => self
-                .topic
-                .with_tail(|tail| tail.lost.iter().filter(|(first, end)| end - first >= LEFT_OUT).collect()),
-            false => RangeSet::default(),
-        };
-        self.last_gap_ms(&left_out).await
+        // A replica has not counted what was finished before it began.
+        let published = self.topic.with_tail(|tail| tail.message_count);
+        self.gone_before_ms_of((!self.topic.key().is_replica()).then_some(published)).await
     }
 
-    /// The same if it is known to lack messages. At a replica, those may be among the unknown numbers.
-    pub async fn lacks_before_ms(&self) -> Option<u64> {
-        self.last_gap_ms(&RangeSet::default()).await
-    }
-
-    /// When the last gap ends that may have had messages. The numbers that were `left_out` had none.
-    async fn last_gap_ms(&self, left_out: &RangeSet) -> Option<u64> {
+    /// The same for a topic that has had so many `published` messages. Without their number, any gap may have had some.
+    pub async fn gone_before_ms_of(&self, published: Option<u64>) -> Option<u64> {
         let keep = self.topic.shared().policies().history(self.topic.name().as_str());
         let kept_from = match keep {
             Some(keep) => self.history_from(keep).await,
             None => u64::MAX,
         };
-        let (gaps, end, published) =
-            self.topic.with_tail(|tail| (tail.gaps(0..tail.end()), tail.end(), tail.message_count));
-        let is_whole = end - gaps.count() >= published;
-        // A replica was never sent what was finished before it began.
-        if !self.topic.is_journalled() || (is_whole && !self.topic.key().is_replica()) {
+        let (gaps, end) = self.topic.with_tail(|tail| (tail.gaps(0..tail.end()), tail.end()));
+        let is_whole = published.is_some_and(|published| end - gaps.count() >= published);
+        if !self.topic.is_journalled() || is_whole {
             return None;
         }
         // No message has the number 0. Each start leaves a wide gap too, but among retained messages that is all it can be.
         let had_messages =
             |&(first, end): &(u64, u64)| end > 1 && (end - first < LEFT_OUT || first <= kept_from);
-        let (_, next) = gaps.difference(left_out).iter().filter(had_messages).last()?;
+        let (_, next) = gaps.iter().filter(had_messages).last()?;
         Some(self.published_or_now_ms(next).await)
     }
 

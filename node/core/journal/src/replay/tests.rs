@@ -22,7 +22,7 @@ fn control(channel: &str, op: Op, number: u64) -> NewRecord<'_> {
 #[test]
 fn numbers_of_finished_messages_are_not_used_again_although_their_record_is_lost() {
     let recovered = replayed(&[
-        control("", Op::TopicCreated { first: 1 }, 1),
+        control("", Op::TopicCreated { first: 1, unused: 0 }, 1),
         control("c", Op::ChannelCreated { first: 1, follows: true }, 2),
         NewRecord::Finished { topic: "t", channel: "c", spans: &[Span { first: 1, count: 3 }] },
     ]);
@@ -34,7 +34,7 @@ fn numbers_of_finished_messages_are_not_used_again_although_their_record_is_lost
 #[test]
 fn new_messages_do_not_begin_below_a_channel_that_was_created_after_a_gap() {
     let recovered = replayed(&[
-        control("", Op::TopicCreated { first: 1 }, 1),
+        control("", Op::TopicCreated { first: 1, unused: 0 }, 1),
         control("c", Op::ChannelCreated { first: 900, follows: true }, 2),
     ]);
     assert_eq!(recovered.topics[0].state.next, 900);
@@ -43,7 +43,7 @@ fn new_messages_do_not_begin_below_a_channel_that_was_created_after_a_gap() {
 #[test]
 fn new_messages_do_not_begin_below_a_mark_that_has_stopped_after_a_gap() {
     let recovered = replayed(&[
-        control("", Op::TopicCreated { first: 1 }, 1),
+        control("", Op::TopicCreated { first: 1, unused: 0 }, 1),
         control("c", Op::ChannelDeleted { mark: 900 }, 2),
     ]);
     assert_eq!(recovered.topics[0].state.next, 900);
@@ -53,7 +53,7 @@ fn new_messages_do_not_begin_below_a_mark_that_has_stopped_after_a_gap() {
 fn a_copy_that_comes_after_its_release_is_kept_whatever_its_changes_are_numbered() {
     let left = |topic| {
         let change = |op, number| NewRecord::Control { topic, channel: "", op, number };
-        let created = Op::TopicCreated { first: 1 };
+        let created = Op::TopicCreated { first: 1, unused: 0 };
         replayed(&[change(created, 5), change(Op::TopicDeleted { end: 0 }, 900), change(created, 6)])
             .topics
             .len()

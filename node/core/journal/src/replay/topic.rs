@@ -30,6 +30,8 @@ pub(crate) struct TopicReplay {
     pub(crate) runs: RunList,
     /// Boxed, since a map has room for eleven values, and most topics have few channels.
     pub(crate) channels: BTreeMap<String, Box<ChannelReplay>>,
+    /// The first and the unused numbers of the latest [`Op::TopicCreated`]. No checkpoint has them: each stream says them anew.
+    pub(super) told: (u64, u64),
 }
 
 impl TopicReplay {
@@ -43,6 +45,13 @@ impl TopicReplay {
         }
         self.state.next = self.state.next.max(run.span.end());
         self.runs.push(run);
+    }
+
+    /// How many messages the owner has had below `end`, if that is known. It leaves numbers out when it starts, and then
+    /// describes the topic again.
+    pub(crate) fn published_below(&self, end: u64) -> Option<u64> {
+        let (first, unused) = self.told;
+        (unused > 0).then(|| end.max(first).saturating_sub(unused))
     }
 
     /// Reapply a change that the state already contains. Replay has just requeued the redeliveries that it dropped.
@@ -65,6 +74,7 @@ impl TopicReplay {
         }
 
         match (op, self.channels.get_mut(name)) {
+            (Op::TopicCreated { first, unused }, _) => self.told = (first, unused),
             (Op::TopicPaused { mark, paused }, _) => {
                 self.state.mark = mark;
                 self.state.paused = paused;
@@ -108,7 +118,7 @@ impl TopicReplay {
         let lost = self.unknown();
         let finished_damaged = self.finished_damaged(&lost);
         let flows = self.has_followers() && !self.state.paused;
-        let Self { mut state, mut runs, channels } = self;
+        let Self { mut state, mut runs, channels, .. } = self;
 
         // The mark is journalled only when it stops.
         if flows {

@@ -19,7 +19,7 @@ fn the_paper_names_every_kind_and_every_change() {
     }
     let mut known = 0;
     for byte in 0..=u8::MAX {
-        if let Some(op) = Op::decode(byte, 0, 0) {
+        if let Some(op) = Op::decode(byte, 0, 0, 0) {
             assert_eq!(op.encode().0, byte, "read as it is written");
             assert_says(&format!("| {byte} | {} |", op.name()));
             known += 1;

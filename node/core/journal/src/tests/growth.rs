@@ -161,8 +161,12 @@ async fn opened_with(
     let mut walk = Walk::new(segment, stamp, ALIGNMENT);
     walk.by_ref().for_each(drop);
     let end = walk.offset();
-    let known =
-        NewRecord::Control { topic: "known", channel: "", op: Op::TopicCreated { first: 5 }, number: 99 };
+    let known = NewRecord::Control {
+        topic: "known",
+        channel: "",
+        op: Op::TopicCreated { first: 5, unused: 0 },
+        number: 99,
+    };
     let records = [newer(record, kind, stamp, change), newer(&known, 4, stamp, |_| ())].concat();
     segment[end..end + records.len()].copy_from_slice(&records);
     opened(&files).await
@@ -212,7 +216,7 @@ async fn a_stored_change_beside_a_replay_says_whether_its_channel_is_paused() {
     assert_eq!(opened.report.damages, Vec::<String>::new());
     let orders = states(&opened).into_iter().find(|topic| topic.name == "orders").unwrap();
     assert_eq!((orders.control, orders.channels[1].paused), (number, true));
-    assert_eq!(Op::decode(7, 1, 1), Some(Op::ChannelReplayed { paused: true }));
+    assert_eq!(Op::decode(7, 1, 1, 0), Some(Op::ChannelReplayed { paused: true }));
 }
 
 #[tokio::test]

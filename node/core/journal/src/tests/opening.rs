@@ -80,11 +80,11 @@ fn round(round: u64) -> Vec<Entry> {
     let messages = |topic, first, count, due| Entry::Messages { topic, first, count, due };
     let mut entries = Vec::new();
     if round == 0 {
-        entries.push(control("one", "", Op::TopicCreated { first: 1 }, 1));
+        entries.push(control("one", "", Op::TopicCreated { first: 1, unused: 0 }, 1));
         entries.push(control("one", "c", Op::ChannelCreated { first: 1, follows: true }, 2));
-        entries.push(control("two", "", Op::TopicCreated { first: 1 }, 3));
+        entries.push(control("two", "", Op::TopicCreated { first: 1, unused: 0 }, 3));
     }
-    entries.push(control("gone", "", Op::TopicCreated { first }, change + 4));
+    entries.push(control("gone", "", Op::TopicCreated { first, unused: 0 }, change + 4));
     entries.push(messages("gone", first, 10, 0));
     entries.extend((0..4).map(|i| messages("one", first + i * 5, 5, 0)));
     entries.push(messages("two", first, 19, 0));

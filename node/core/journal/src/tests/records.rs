@@ -128,7 +128,7 @@ impl Parts {
 
 fn op() -> impl Strategy<Value = Op> {
     let fields = (1_u8..=9, any::<u64>(), any::<u64>());
-    fields.prop_map(|(byte, a, b)| [b, b % 2, 0].into_iter().find_map(|b| Op::decode(byte, a, b)).unwrap())
+    fields.prop_map(|(byte, a, c)| [c, c % 2, 0].into_iter().find_map(|b| Op::decode(byte, a, b, c)).unwrap())
 }
 
 prop_compose! {

@@ -128,7 +128,7 @@ impl Model {
         };
         if act_needs_topic(act) && !topics.contains_key(topic) {
             let mut created = Topic { next: *floor, mark: *floor, ..Topic::default() };
-            change(&mut created, topic, "", Op::TopicCreated { first: *floor });
+            change(&mut created, topic, "", Op::TopicCreated { first: *floor, unused: 0 });
             topics.insert(topic, created);
         }
         let Some(state) = topics.get_mut(topic) else { return written };
@@ -448,7 +448,7 @@ fn replayed(entries: &[Entry]) -> Recovered {
 #[test]
 fn the_first_channel_gets_the_backlog_and_a_later_one_what_follows() {
     let recovered = replayed(&[
-        control(Op::TopicCreated { first: 1 }, "", 1),
+        control(Op::TopicCreated { first: 1, unused: 0 }, "", 1),
         messages(1, 5),
         control(Op::ChannelCreated { first: 1, follows: true }, "first", 2),
         control(Op::ChannelCreated { first: 6, follows: true }, "later", 3),
@@ -464,7 +464,7 @@ fn the_first_channel_gets_the_backlog_and_a_later_one_what_follows() {
 #[test]
 fn a_change_that_crossed_with_a_deletion_does_not_bring_the_topic_back() {
     let recovered = replayed(&[
-        control(Op::TopicCreated { first: 1 }, "", 1),
+        control(Op::TopicCreated { first: 1, unused: 0 }, "", 1),
         messages(1, 5),
         control(Op::TopicDeleted { end: 6 }, "", 2),
         control(Op::TopicPaused { mark: 6, paused: true }, "", 3),

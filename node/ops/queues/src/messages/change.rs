@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     errors::source_of,
     reach::{MessagesError, Reach, unreadable},
-    target::{Gone, Queue, TOPIC_WITH_RETRIES, Target, gone_for_replay, selector},
+    target::{Gone, Queue, TOPIC_WITH_RETRIES, Target, gone_for_replay, gone_with_owners, selector},
 };
 use crate::{change::Report, queues::Queues};
 
@@ -212,8 +212,12 @@ async fn change_here(
     let parts = local_parts(node, change)?;
     let mut messages = 0;
     let mut sum = Outcome::default();
+    let is_replay = change.verb == Verb::Redeliver && change.out_of.is_none();
+    if is_replay && change.target.is_known(node, change.create) {
+        sum.gone = gone_with_owners(node, &change.target.topic, &change.target.selection);
+    }
     for part in &parts {
-        if change.verb == Verb::Redeliver && change.out_of.is_none() {
+        if is_replay {
             sum.gone = sum.gone.max(gone_for_replay(node, &part.0, &change.target.selection).await);
         }
         let counts = change.verb == Verb::Redeliver || node.replication.answers_for(&part.0);
@@ -245,7 +249,8 @@ async fn change_here(
     if served().any(|topic| topic.is_closed()) {
         return Err(MessagesError::TakenOver);
     }
-    Ok((!parts.is_empty()).then(|| Outcome { report: Report::here(&node.mesh, messages), ..sum }))
+    Ok((!parts.is_empty() || sum.gone.is_some())
+        .then(|| Outcome { report: Report::here(&node.mesh, messages), ..sum }))
 }
 
 async fn change_part(

@@ -267,7 +267,8 @@ fn group(parts: Vec<Part>) -> ErrorGroups {
     ErrorGroups { groups, unexplained, missing: Vec::new() }
 }
 
-pub(super) fn by_kind(texts: LastErrors) -> Vec<ErrorGroup> {
+/// Group texts by their errors, the largest group first.
+pub fn by_kind(texts: LastErrors) -> Vec<ErrorGroup> {
     let mut groups: BTreeMap<String, ErrorGroup> = BTreeMap::new();
     for (id, (_, text)) in texts {
         let group = groups

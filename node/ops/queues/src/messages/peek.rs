@@ -5,7 +5,7 @@ use bruit_cluster::ask::{Answers, At, Missing, Request};
 use bruit_delivery::dead_letters::{Cause, is_dead_letter_channel};
 use bruit_fetch::escaped;
 use bruit_parts::NodeParts;
-use bruit_policy::Policy;
+use bruit_policy::{Policy, moves::DEAD_ERROR};
 use bruit_wire::MessageId;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ use super::{
     message::{BYTES_MAX, MESSAGES_MAX, Message},
     reach::{MessagesError, Reach, add_missing, here, unreadable},
     selection::Selection,
-    target::{Gone, Queue, TOPIC_WITH_FILTER, Target, gone, selector},
+    target::{Gone, Queue, TOPIC_WITH_FILTER, Target, gone, gone_with_owners, selector},
 };
 use crate::queues::Queues;
 
@@ -78,6 +78,19 @@ impl Queues {
                 for message in found.messages.iter_mut().map(|it| &mut it.value).filter(|it| it.attempts > 0)
                 {
                     message.error = texts.remove(&message.id).map(|(_, text)| text);
+                }
+            }
+            if self
+                .node
+                .broker
+                .policies()
+                .letters_moved_to(queue.topic.as_str(), queue.channel.as_str())
+                .is_some()
+            {
+                for message in
+                    found.messages.iter_mut().map(|it| &mut it.value).filter(|it| it.error.is_none())
+                {
+                    message.error = message.headers.as_ref().and_then(|all| all.get(DEAD_ERROR)).cloned();
                 }
             }
         }
@@ -148,12 +161,16 @@ pub(super) async fn peek_here(node: &NodeParts, peek: &Peek) -> Result<Option<Me
     }));
 
     let queues = oldest_first(queues).await;
-    let mut mine = (!queues.is_empty()).then(Messages::default);
+    // What a channel is not done with is never gone.
+    let is_of_past =
+        target.selection.from_ms.is_some() && (target.channel.is_none() || state == Some(MessageState::Done));
+    let with_owners = (is_of_past && target.is_known(node, false))
+        .then(|| gone_with_owners(node, &target.topic, &target.selection))
+        .flatten();
+    let mut mine = (!queues.is_empty() || with_owners.is_some())
+        .then(|| Messages { gone: with_owners, ..Messages::default() });
     for (first_ms, (topic, channel)) in queues {
         let mine = mine.get_or_insert_default();
-        // What a channel is not done with is never gone.
-        let is_of_past =
-            target.selection.from_ms.is_some() && (channel.is_none() || state == Some(MessageState::Done));
         if is_of_past {
             mine.gone = mine.gone.take().max(gone(node, &topic, &target.selection).await);
         }

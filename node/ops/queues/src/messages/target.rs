@@ -8,10 +8,10 @@ use bruit_cluster::{
     policies,
 };
 use bruit_fetch::escaped;
-use bruit_gossip::NodeId;
+use bruit_gossip::{Member, Name, NodeId};
 use bruit_parts::NodeParts;
 use bruit_policy::Policies;
-use bruit_wire::{ChannelName, MessageId, TopicName};
+use bruit_wire::{ChannelName, MessageId, TopicKey, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -44,6 +44,9 @@ pub struct Gone {
     pub before_ms: u64,
     /// A sentence without a full stop.
     pub why: String,
+    /// Whether they may be complete after all: a replica cannot tell without its owner's count.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unsure: bool,
 }
 
 impl Target {
@@ -57,6 +60,12 @@ impl Target {
         let mut query = format!("{key}={}{}", escaped(self.topic.as_str()), self.selection.query());
         query.extend(self.channel.as_ref().map(|it| format!("&channel={}", escaped(it.as_str()))));
         query
+    }
+
+    /// Whether the mesh knows the queue, which is the topic if the channel `is_new`.
+    pub(super) fn is_known(&self, node: &NodeParts, is_new: bool) -> bool {
+        let channel = self.channel.clone().filter(|_| !is_new);
+        node.mesh.view().knows_name(&Name { topic: self.topic.clone(), channel })
     }
 
     /// Add the other nodes' responses to this one's. Fails if no node has the queue, which is the topic if the channel `is_new`.
@@ -91,39 +100,82 @@ impl Target {
 
 /// Whether `topic` may have had more of the selected messages than it has now.
 pub(super) async fn gone(node: &NodeParts, topic: &Topic, selection: &Selection) -> Option<Gone> {
-    explain_gone(node, topic, selection, topic.history().gone_before_ms().await)
+    let (before_ms, is_unsure) = match told_count(node, topic) {
+        Some(published) => (topic.history().gone_before_ms_of(Some(published)).await, false),
+        None => {
+            let has_all_it_got = topic.messages().stored_count() >= topic.stats().message_count;
+            (topic.history().gone_before_ms().await, topic.key().is_replica() && has_all_it_got)
+        }
+    };
+    Some(Gone { is_unsure, ..explain_gone(node, topic, selection, before_ms?)? })
 }
 
 /// The same for a replay, which also leaves out what a quota has given up.
 pub(super) async fn gone_for_replay(node: &NodeParts, topic: &Topic, selection: &Selection) -> Option<Gone> {
-    explain_gone(
-        node,
-        topic,
-        selection,
-        topic.history().gone_before_ms().await.max(topic.history().cut_before_ms().await),
-    )
+    let cut = topic.history().cut_before_ms().await.and_then(|ms| explain_gone(node, topic, selection, ms));
+    gone(node, topic, selection).await.max(cut)
 }
 
-fn explain_gone(
-    node: &NodeParts,
-    topic: &Topic,
-    selection: &Selection,
-    before_ms: Option<u64>,
-) -> Option<Gone> {
-    let before_ms = before_ms.filter(|ms| selection.from_ms.unwrap_or(0) < *ms)?;
+/// The same for the absent owners of which nothing is left in this topic, so that no node serves it for them.
+pub(super) fn gone_with_owners(node: &NodeParts, name: &TopicName, selection: &Selection) -> Option<Gone> {
+    let view = node.mesh.view();
+    let gone_with = |owner: NodeId| {
+        let copy = node.broker.replicas().exhausted(&TopicKey::replica(owner.bits(), name)?)?;
+        let last = copy.messages().end().saturating_sub(1);
+        let was_deleted = node.mesh.names().deleted(name, owner).contains(last);
+        let told = told_count(node, &copy);
+        if told == Some(0) || was_deleted || !node.replication.answers_for(&copy) {
+            return None;
+        }
+
+        // The time of a forgotten owner may be unknown. It then counts only against the whole history.
+        let noted_ms =
+            || node.mesh.notes().log_ends(name).get(&owner).map(|end| end.last_ms.0.saturating_add(1));
+        let unbounded_ms = || (selection.from_ms.unwrap_or(0) == 0).then(|| node.env.wall_ms());
+        let before_ms = view.member(owner).map(|it| it.since_ms.0).or_else(noted_ms).or_else(unbounded_ms)?;
+        let is_unsure = told.is_none() && copy.stats().message_count == 0;
+        Some(Gone { is_unsure, ..explain_gone(node, &copy, selection, before_ms)? })
+    };
+    let owners = node.broker.replicas().owners().into_iter().map(NodeId::new);
+    owners.filter(|owner| !view.member(*owner).is_some_and(Member::is_live)).filter_map(gone_with).max()
+}
+
+/// How many messages a copy has to have, as far as its owner has said.
+fn told_count(node: &NodeParts, copy: &Topic) -> Option<u64> {
+    node.broker.replicas().published_below(copy.key(), copy.messages().end())
+}
+
+fn explain_gone(node: &NodeParts, topic: &Topic, selection: &Selection, before_ms: u64) -> Option<Gone> {
+    if before_ms <= selection.from_ms.unwrap_or(0) {
+        return None;
+    }
     let view = node.mesh.view();
     let policies = Policies::new(policies::of(&view, &node.config.policies));
-    let why = match policies.about(topic.name().as_str(), None).into_iter().find(|policy| policy.key == "keep") {
+    let why = match policies
+        .about(topic.name().as_str(), None)
+        .into_iter()
+        .find(|policy| policy.key == "keep")
+    {
         _ if topic.key().is_replica() => {
-            "so it seems to the replica that serves them, which gets only what is unfinished or under the policy keep".to_owned()
+            "their node is away, and its replica has only what is unfinished or under the policy keep"
+                .to_owned()
         }
         Some(keep) if policies.quotas_of(topic.name().as_str()).next().is_some() => {
-            format!("they did not fit into a quota or the disk, are beyond keep={}, or went before that was set", keep.value)
+            format!(
+                "they did not fit into a quota or the disk, are beyond keep={}, or went before that was set",
+                keep.value
+            )
         }
-        Some(keep) => format!("they are beyond keep={}, or went before that was set or for lack of disk space", keep.value),
-        None => "without the policy keep, a topic deletes messages soon after all its channels have finished them".to_owned(),
+        Some(keep) => format!(
+            "they are beyond keep={}, or went before that was set or for lack of disk space",
+            keep.value
+        ),
+        None => {
+            "without the policy keep, a topic deletes messages soon after all its channels have finished them"
+                .to_owned()
+        }
     };
-    Some(Gone { before_ms, why })
+    Some(Gone { before_ms, why, is_unsure: false })
 }
 
 /// A selection in terms of the sequence numbers of `topic`.

@@ -101,12 +101,10 @@ impl Search {
 
     /// Say what else is left out, and return the exit code.
     pub(super) fn end(&self, queue: &QueueName) -> ExitCode {
-        if let Some(Gone { before_ms, why }) = &self.gone {
+        if let Some(Gone { before_ms, why, is_unsure }) = &self.gone {
             let (topic, before) = (&queue.topic, second(*before_ms));
-            remark!(
-                "bruit: {topic} no longer has all messages from before {before}: {}",
-                table::printable(why)
-            );
+            let lacks = if *is_unsure { "may no longer have" } else { "no longer has" };
+            remark!("bruit: {topic} {lacks} all messages from before {before}: {}", table::printable(why));
         }
         let Some(stuck) = self.stuck_ms else { return exit_code(&self.missing) };
         remark!(

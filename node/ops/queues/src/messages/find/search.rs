@@ -16,7 +16,7 @@ use crate::{
     messages::{
         reach::{MessagesError, unreadable},
         selection::Selection,
-        target::{Gone, gone, selector},
+        target::{Gone, gone, gone_with_owners, selector},
     },
     sqs_id::SqsId,
 };
@@ -67,6 +67,9 @@ pub(super) async fn search(
     let owners = parts.iter().filter_map(|topic| topic.key().owner()).fold(0, u64::wrapping_add);
     let has_changed = from.is_some_and(|from| from.owners != owners);
     let mut found = Part { has_topics: !parts.is_empty(), has_changed, ..Part::default() };
+    for topic in topics.iter().filter(|_| from.is_none()) {
+        found.gone.extend(gone_with_owners(node, topic, selection).map(|gone| (topic.to_string(), gone)));
+    }
 
     // A UUID may stand in a body, or be what SQS has called a message.
     let uuid = selection.contains.as_deref().and_then(SqsId::parse);

@@ -197,7 +197,7 @@ impl Reader<'_> {
                 return noted.last_ms.0 >= expects_ms;
             }
         }
-        topic.history().lacks_before_ms().await.is_some_and(|before| before > expects_ms)
+        topic.history().gone_before_ms().await.is_some_and(|before| before > expects_ms)
     }
 
     /// The last message of an absent owner, if the reader has yet to pass it and the copy lacks it. Otherwise it could hide in the
