@@ -201,10 +201,12 @@ fn tail_shows_messages_and_takes_none_unless_a_channel_is_named() {
     assert_eq!((&stats["depth"], &stats["channels"]), (&3.into(), &serde_json::json!([])));
 
     let consume = ["tail", "t", "--channel", "c", "-n", "1", "--node", &named];
+    let unconnected = bruit(&[&consume[..], &["--tls"]].concat());
+    assert!(unconnected.code == Some(1) && !unconnected.stderr.contains("the channel"), "{unconnected:?}");
     let first = bruit(&consume);
     assert_eq!(first.code, Some(0), "{first:?}");
     assert!(
-        first.stderr.contains("creating the channel t/c\n") && !first.stderr.contains(" has "),
+        first.stderr.contains("created the channel t/c\n") && !first.stderr.contains(" has "),
         "{first:?}"
     );
     node.wait_for("t", "c", "client_count", 0);

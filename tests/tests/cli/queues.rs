@@ -2,7 +2,7 @@
 
 use bruit_tests::{
     Mesh, Node, Options,
-    command::{Ended, asked},
+    command::{Ended, asked, bruit},
     wait,
 };
 use serde_json::{Value, json};
@@ -94,6 +94,44 @@ fn a_queue_is_changed_wherever_it_is_from_any_node() {
     let deleted = asked(&mesh[1], &["topic", "delete", "t", "--yes"]);
     assert!(deleted.code == Some(0) && deleted.stdout.starts_with("deleted t"), "{deleted:?}");
     mesh[0].wait_until_unknown("t");
+}
+
+#[test]
+fn a_count_that_lacks_a_node_says_so_before_anything_is_dropped() {
+    let mut mesh = Mesh::start_with(2, &Options::new().arg("--copies=1"));
+    mesh.iter().for_each(fill);
+    mesh[1].http().post_ok("/pub?topic=t&defer=3000000", "later");
+    mesh.wait_for_producers("t", &[0, 1]);
+    let plan = mesh[1].data_path().join("plan.toml");
+    let exported = asked(&mesh[1], &["export"]).stdout;
+    std::fs::write(&plan, exported.replace("\"c\"", "\"other\"")).expect("it can be written");
+    mesh[0].kill();
+
+    for words in [
+        &["channel", "empty", "t/c"][..],
+        &["topic", "delete", "t"],
+        &["skip", "t/c", "--to", "now"],
+        &["cancel", "t", "--to", "now"],
+        &["policy", "set", "t/c", "max-depth=1 drop"],
+        &["import", "--prune", plan.to_str().expect("it is text")],
+    ] {
+        assert_refused(&asked(&mesh[1], words), 2, &["at least ", "did not respond"]);
+    }
+}
+
+#[test]
+fn a_command_is_suggested_with_the_node_also_before_that_is_asked() {
+    let node = Node::start();
+    let named = format!("--node {}", node.http_address());
+    let hint = format!("`bruit channel empty t c {named}`");
+    assert_refused(&asked(&node, &["skip", "t/c"]), 1, &[&hint]);
+
+    let address = node.http_address().to_string();
+    let set = bruit(&["policy", "set", "--node", &address, "--", "-t", "store=off"]);
+    let (_, hint) = set.stderr.split_once("to keep them: bruit ").expect("it has a hint");
+    let hint = hint.lines().next().unwrap_or_default().replace('\'', "");
+    let added = bruit(&Vec::from_iter(hint.split(' ')));
+    assert!(added.code == Some(0) && added.stdout.contains("from -t to TOPIC"), "{hint}: {added:?}");
 }
 
 #[test]

@@ -65,6 +65,36 @@ fn they_are_reported_and_go_back_to_where_each_has_failed() {
     let message = consumer.message();
     assert_eq!(message.text(), "never died");
     wait::until("it is not listed", || listed(&mesh[1])["failed/all"].is_null());
+    for verb in ["redrive", "purge"] {
+        let ended = asked(&mesh[1], &["dead", verb, "failed/all", "--dry-run"]);
+        assert!(ended.code == Some(4) && ended.stderr.contains("failed/all has a consumer ("), "{ended:?}");
+        assert!(ended.stdout.is_empty() && !ended.stderr.contains("no channel"), "{ended:?}");
+    }
+}
+
+#[test]
+fn they_keep_their_errors_and_a_redrive_names_the_channel_that_it_creates() {
+    let node = Node::start();
+    for queue in ["a/c", "a/stays", "failed/all"] {
+        said(&node, &["channel", "create", queue]);
+    }
+    said(&node, &["policy", "set", "a/c", "dead-to=failed"]);
+    node.client().publish("a", "x");
+    for channel in ["c", "stays"] {
+        let queue = format!("topic=a&channel={channel}");
+        let pulled = node.http().post(&format!("/pull?{queue}&wait=20s"), "").json();
+        let receipt = pulled["messages"][0]["receipt"].as_str().expect("it has a receipt");
+        node.http().post_ok(&format!("/nack?{queue}&dead=true&error=boom&receipt={receipt}"), "");
+    }
+    wait::until("it has moved", || listed(&node)["failed/all"]["messages"] == 1);
+    for queue in ["a/c", "failed/all"] {
+        assert_eq!(said(&node, &["dead", queue, "-o", "table"]), "1  boom (moved to failed/all)\n");
+    }
+
+    let into = |more| asked(&node, &["dead", "redrive", "a/stays", "--into", "new", more]).stderr;
+    assert!(into("--dry-run").contains("would create the channel a/new"));
+    assert!(into("--yes").contains("created the channel a/new"));
+    assert_eq!(into("--yes"), "");
 }
 
 #[test]

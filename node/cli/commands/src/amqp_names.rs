@@ -81,7 +81,8 @@ fn place<'a>(argv: &'a [OsString], at: usize, command: &mut Command) -> Option<P
     })
 }
 
-fn innermost(matches: &ArgMatches) -> &ArgMatches {
+/// The arguments of the last subcommand.
+pub(super) fn innermost(matches: &ArgMatches) -> &ArgMatches {
     matches.subcommand().map_or(matches, |(_, inner)| innermost(inner))
 }
 

@@ -26,7 +26,7 @@ use bruit_log as log;
 use bruit_settings as settings;
 use bruit_settings::text;
 use bruit_tools::{client, operate, system, terminal, tools, version};
-use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
+use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
 
 use self::{
     client::{Access, AccessArgs, amqp_names::AmqpName, node, reload},
@@ -236,12 +236,12 @@ fn attempt(argv: &[OsString], mut command: clap::Command) -> anyhow::Result<Exit
     let parsed = command.try_get_matches_from_mut(argv).and_then(|matches| {
         let asks =
             matches.subcommand_name().and_then(|name| command.find_subcommand(name)).is_some_and(asks_nodes);
-        Ok((Cli::from_arg_matches(&matches)?, asks))
+        Ok((Cli::from_arg_matches(&matches)?, asks.then_some(matches)))
     });
     // It takes more than a megabyte, which a node would keep for as long as it runs.
     drop(command);
-    let (cli, asks) = parsed?;
-    start(cli, asks)
+    let (cli, of_client) = parsed?;
+    start(cli, of_client.as_ref())
 }
 
 /// Say why a command has failed, unless it has done so, and return its exit code.
@@ -262,11 +262,11 @@ fn report(mut error: anyhow::Error) -> ExitCode {
     ExitCode::from(if error.is::<settings::SettingsError>() { USAGE } else { FAILED })
 }
 
-/// Run a command. `asks` tells whether it is a client of nodes.
-fn start(cli: Cli, asks: bool) -> anyhow::Result<ExitCode> {
+/// Run a command. Only a client of nodes comes with its arguments.
+fn start(cli: Cli, of_client: Option<&ArgMatches>) -> anyhow::Result<ExitCode> {
     let fits = match &cli.command {
         Command::Bench(args) => cli.access.is_empty() || (args.may_encrypt() && cli.access.is_tls_alone()),
-        _ => cli.access.is_empty() || asks,
+        _ => cli.access.is_empty() || of_client.is_some(),
     };
     if !fits {
         anyhow::bail!(
@@ -279,9 +279,12 @@ fn start(cli: Cli, asks: bool) -> anyhow::Result<ExitCode> {
     }
     cli.access.choose()?;
     // A sidecar takes a list there.
-    if asks && !matches!(cli.command, Command::Sidecar(_)) {
+    if let Some(arguments) = of_client.filter(|_| !matches!(cli.command, Command::Sidecar(_))) {
         node::read_variable()?;
-        advice::recognise(command_line);
+        advice::recognise(command_line, &node::flags_among(amqp_names::innermost(arguments)));
+    } else if matches!(cli.command, Command::Config(_)) {
+        // It finds its node in the settings.
+        advice::recognise(command_line, &[]);
     }
     run(cli.command)
 }

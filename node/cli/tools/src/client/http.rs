@@ -157,11 +157,14 @@ impl Http {
 
     /// Have the commands that bruit suggests go to this node, with the same access, unless another was asked before.
     pub(crate) fn aim_advice(&self) {
-        advice::aim(|| {
-            let has_scheme = self.is_secure() || self.server.token_rule == TokenRule::ClearText;
-            let named = if has_scheme { self.server.to_string() } else { self.address().to_string() };
-            [vec!["--node".to_owned(), named], Access::chosen().flags()].concat()
-        });
+        advice::aim(|| self.flags());
+    }
+
+    /// The words that have another command ask this node, with the same access.
+    pub(super) fn flags(&self) -> Vec<String> {
+        let has_scheme = self.is_secure() || self.server.token_rule == TokenRule::ClearText;
+        let named = if has_scheme { self.server.to_string() } else { self.address().to_string() };
+        [vec!["--node".to_owned(), named], Access::chosen().flags()].concat()
     }
 
     /// Send `GET target`.

@@ -5,6 +5,7 @@
 mod access;
 pub mod amqp_names;
 pub(crate) mod buffer;
+pub(crate) mod consumers;
 pub(crate) mod copies;
 pub(crate) mod headers;
 pub mod http;

@@ -132,6 +132,14 @@ pub(super) fn note_connected(address: &Endpoint) {
     UNCHECKED.lock().remove(&address.to_string());
 }
 
+/// The words that give another command the node and the access of the one with these `arguments`.
+pub fn flags_among(arguments: &ArgMatches) -> Vec<String> {
+    match NodeArgs::among(arguments).named() {
+        Some(server) => Http::new(server.clone()).flags(),
+        None => Access::chosen().flags(),
+    }
+}
+
 /// Read the node that the environment names.
 ///
 /// # Errors

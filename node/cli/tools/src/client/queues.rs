@@ -169,6 +169,17 @@ impl Queues {
         unread
     }
 
+    /// Some `unread` messages in words, which show whether all nodes have counted.
+    pub(crate) fn counted(&self, unread: &Unread) -> String {
+        format!("{}{}", at_least(&self.missing), unread.list("unread message"))
+    }
+
+    /// The nodes that have not counted, as the end of a sentence.
+    pub(crate) fn uncounted(&self) -> String {
+        let clause = |Missing { at, .. }: &Missing| format!("; {at} did not respond, and may have more");
+        self.missing.iter().map(clause).collect()
+    }
+
     /// The consumers that are connected, in words: `2 consumers of orders/billing`.
     pub(crate) fn consumers(&self) -> Option<String> {
         let consumers = Unread::of(self.topics.iter(), |row| row.consumers);
@@ -215,6 +226,11 @@ impl Queues {
         let labels = Vec::from_iter(self.known_topics().map(TopicRow::label));
         suggestion(topic, labels.iter().map(|label| &**label))
     }
+}
+
+/// What comes before a count that lacks the `missing` nodes.
+pub(crate) const fn at_least<T>(missing: &[T]) -> &'static str {
+    if missing.is_empty() { "" } else { "at least " }
 }
 
 /// Suggest names that were probably meant by `wanted`, the nearest first, as the end of a sentence.

@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::topics::{self, Order, Rows};
 use crate::{
     client::{
+        consumers,
         http::{self, Http},
         node::NodeArgs,
         queue_name::QueueName,
@@ -112,7 +113,9 @@ async fn run(queue: &QueueName, action: Action, how: &HowArgs) -> anyhow::Result
         if action == Action::Show {
             return show(queue, &document, &queues, how);
         }
-        consent::obtain(&loss(queue, action, &queues), false)?;
+        let names =
+            if action == Action::Delete { consumers::named(&http, &queues).await } else { String::new() };
+        consent::obtain(&(loss(queue, action, &queues) + &names), false)?;
     } else if action.drops_messages() {
         // The token may allow the change, and not this.
         let found = find(&http, queue).await.ok().flatten();
@@ -147,12 +150,13 @@ fn loss(queue: &QueueName, action: Action, queues: &Queues) -> String {
     let unread = if empties_topic { queues.unread_outside_channels() } else { queues.unread() };
     let later = not_due(queue, action, queues).map(|it| format!(", including {it}")).unwrap_or_default();
     let messages = match unread.is_empty() {
-        false => format!("{} will be lost{later}", unread.list("unread message")),
+        false => format!("{} will be lost{later}", queues.counted(&unread)),
+        true if !queues.missing.is_empty() => format!("no message of {queue} is known that would be lost"),
         true if empties_topic => {
             format!("{queue} has no messages outside its channels, which stay as they are")
         }
         true => format!("{queue} has no unread messages"),
-    };
+    } + &queues.uncounted();
     match queues.consumers().filter(|_| action == Action::Delete) {
         Some(consumers) => format!("{messages}; {consumers} will be disconnected"),
         None => messages,
@@ -313,6 +317,13 @@ mod tests {
         let (whole, part) = (&QueueName::new(&topic, None), &QueueName::new(&topic, Some(&channel)));
         let mut queues = Queues::read(&queues::example()).unwrap();
         queues.keep("orders", None);
+        let partial = "at least 1,102 unread messages of orders/billing will be lost; h4 did not respond, and may have more";
+        assert_eq!(loss(part, Action::Empty, &queues), partial);
+        let unknown =
+            "no message of orders is known that would be lost; h4 did not respond, and may have more";
+        assert_eq!(loss(whole, Action::Empty, &queues), unknown);
+
+        queues.missing.clear();
         let lost = "1,102 unread messages of orders/billing will be lost";
         let cut_off = format!("{lost}; 2 consumers of orders/billing will be disconnected");
         assert_eq!(loss(whole, Action::Delete, &queues), cut_off);

@@ -143,17 +143,19 @@ pub async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
 
             let target = QueueName::new(&channel.topic, into.as_ref().or(Some(&own)));
             let more = format!("&create=true&out_of={}", escaped(dead.as_str()));
-            let Some(error) = error else {
-                let own = history::redeliver(&http, &target, &[selection], *rate, *dry_run, &more).await?;
-                return Ok(worse(code, own));
-            };
-            let (_, found) = error_groups(&http, &QueueName::new(&channel.topic, Some(&dead))).await?;
-            let parts = Vec::from_iter(
-                ids_with(&found, error, channel)?
-                    .chunks(IDS_AT_ONCE)
-                    .map(|ids| Selection { ids: Some(ids.to_vec()), ..selection.clone() }),
-            );
+            let (mut parts, mut found) = (vec![selection.clone()], ErrorGroups::default());
+            if let Some(error) = error {
+                (_, found) = error_groups(&http, &QueueName::new(&channel.topic, Some(&dead))).await?;
+                let part = |ids: &[MessageId]| Selection { ids: Some(ids.to_vec()), ..selection.clone() };
+                parts = Vec::from_iter(ids_with(&found, error, channel)?.chunks(IDS_AT_ONCE).map(part));
+            }
             code = worse(code, history::redeliver(&http, &target, &parts, *rate, *dry_run, &more).await?);
+            if places.lacks(into.as_ref().unwrap_or(&own)) {
+                let created = if *dry_run { "would create" } else { "created" };
+                remark!(
+                    "bruit: {created} the channel {target}, which gets every new message of the topic too"
+                );
+            }
             Ok(tell_missing(&found).unwrap_or(code))
         }
         Some(Action::Purge { channel, selector, dry_run, yes, node }) => {
@@ -236,7 +238,10 @@ async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<Exi
         code = places.code;
         for it in places.moved {
             document["moved"][it.queue.to_string()] = it.count.into();
-            moved.push((it.count, format!("(moved to {})", it.queue)));
+            let (groups, place) = (it.errors(&http).await, format!("(moved to {})", it.queue));
+            document["moved_errors"][it.queue.to_string()] = json!(groups);
+            moved.extend(groups.iter().map(|group| (group.messages, format!("{} {place}", group.error))));
+            moved.push((it.count.saturating_sub(groups.iter().map(|group| group.messages).sum()), place));
         }
     }
     // A misspelt name must not look like a channel without dead letters.

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     client::{
+        consumers,
         http::Http,
         node::NodeArgs,
         queues::{self, Queues},
@@ -162,21 +163,26 @@ async fn change(http: &Http, mut wanted: Definitions, args: &ImportArgs) -> anyh
     }
     queues.retain(|topic, row| steps.iter().any(|step| step.deletes(topic, row.map(|row| &*row.channel))));
     let unread = queues.unread();
-    let loss = (!unread.is_empty()).then(|| unread.list("unread message"));
-    let consumers = queues.consumers();
+    let loss = (!unread.is_empty()).then(|| queues.counted(&unread));
+    let deletes_queues = steps.iter().any(|step| matches!(step, Step::Queue { verb: "delete", .. }));
+    let uncounted = if deletes_queues { queues.uncounted() } else { String::new() };
+    let (consumers, names) = (queues.consumers(), consumers::named(http, &queues).await);
     if args.careful.dry_run {
         let steps =
             steps.iter().filter(|step| !step.is_bridge()).map(|step| format!("would {}\n", step.says()));
-        let loss = loss.map(|loss| format!("{loss} would be lost\n"));
-        let consumers = consumers.map(|consumers| format!("{consumers} would be disconnected\n"));
+        let loss = loss.or_else(|| (!uncounted.is_empty()).then(|| "no known message".to_owned()));
+        let loss = loss.map(|loss| format!("{loss} would be lost{uncounted}\n"));
+        let consumers = consumers.map(|consumers| format!("{consumers} would be disconnected{names}\n"));
         table::print(&steps.chain(loss).chain(consumers).collect::<String>())?;
         return Ok(queues.exit_code());
     }
     if let Some(mut consequence) = deletions(&steps) {
         loss.iter().for_each(|loss| consequence.push_str(&format!("; {loss} will be lost")));
-        consequence.extend(consumers.map(|consumers| format!("; {consumers} will be disconnected")));
-        // A script goes on unless it would lose messages.
-        consent::obtain(&consequence, args.careful.yes || (loss.is_none() && !consent::can_ask()))?;
+        consequence.push_str(&uncounted);
+        consequence.extend(consumers.map(|consumers| format!("; {consumers} will be disconnected{names}")));
+        // A script goes on unless it may lose messages.
+        let is_harmless = loss.is_none() && uncounted.is_empty();
+        consent::obtain(&consequence, args.careful.yes || (is_harmless && !consent::can_ask()))?;
     }
     for step in &steps {
         // A route costs no message, and there may be thousands.

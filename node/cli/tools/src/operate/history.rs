@@ -33,7 +33,7 @@ use crate::{
         http::{self, Http},
         node::NodeArgs,
         queue_name::QueueName,
-        queues,
+        queues::{self, at_least},
         show::ShowArgs,
     },
     system::wall_ms,
@@ -382,7 +382,7 @@ pub(crate) async fn drop_selected(
 ) -> anyhow::Result<ExitCode> {
     let target = format!("/messages/finish?{}", channel.query());
     let (counted, search) = send(http, channel, &target, selection, true).await?;
-    let messages = summary(&counted, channel, selection);
+    let messages = at_least(&search.missing).to_owned() + &summary(&counted, channel, selection);
     let not_due = match search.deferred {
         0 => String::new(),
         count => format!(", including {} scheduled or deferred until later", grouped(count as f64)),
@@ -463,8 +463,9 @@ async fn change_delayed(
     let delays = (is_any && action != Action::Cancel).then(|| outcome.1.delays());
     if is_any && !dry_run {
         let what = summary(&outcome.0, queue, selection) + &outcome.1.copies();
+        outcome.1.remark_on_gaps();
         let delays = delays.map(|it| format!(": {it}")).unwrap_or_default();
-        consent::obtain(&format!("{what} will be {done}{delays}"), yes)?;
+        consent::obtain(&format!("{}{what} will be {done}{delays}", at_least(&outcome.1.missing)), yes)?;
         outcome = send(http, queue, &target, selection, false).await?;
     } else if let Some(delays) = delays {
         remark!("bruit: {delays}");

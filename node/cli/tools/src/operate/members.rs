@@ -85,8 +85,9 @@ async fn forget(http: &Http, node: &str, args: &MembersArgs) -> anyhow::Result<E
     };
     let held = queues.missing.iter().find(|it| it.at.is_called(node, http_port(it.at.node.to_string())));
     if let Some(held) = held.filter(|held| !held.unread().is_empty()) {
-        let warning =
-            format!("{held}. They are lost unless that node comes back, or a replica is about to take over");
+        let warning = format!(
+            "{held}, when it last reported. They are lost unless that node comes back, or a replica is about to take over"
+        );
         consent::obtain(&warning, args.yes)?;
     }
     let answer = http.post(&format!("/mesh/forget?node={}", escaped(node)), b"").await?;

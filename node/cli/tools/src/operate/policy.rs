@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, env, process::ExitCode};
 use anyhow::{anyhow, bail};
 use bruit_cluster::ask::{At, Missing};
 use bruit_fetch::escaped;
-use bruit_policy::{KEYS, SQS_HOME, UNCLAIMED, UNUSED, is_route, plain_key};
+use bruit_policy::{KEYS, SQS_HOME, Trait, UNCLAIMED, UNUSED, is_route, plain_key};
 use bruit_queues::Losses;
 use bruit_rest::http::{HomeRow, PolicyRow};
 use bruit_watch::watch::labels::Labels;
@@ -19,6 +19,7 @@ use crate::{
         http::{self, Http},
         node::NodeArgs,
         queue_name::QueueName,
+        queues::at_least,
         show::ShowArgs,
     },
     terminal::{
@@ -159,12 +160,13 @@ fn accept(key: &str, found: &Losses, careful: Confirmation) -> anyhow::Result<()
     if !found.losses.is_empty() {
         return consent::obtain(&consequence, careful.yes);
     }
-    if found.only.is_none() && found.filtered.is_empty() {
+    let may_lose = !found.missing.is_empty() && Trait::DropsAtOnce.is_of(key);
+    if found.only.is_none() && found.filtered.is_empty() && !may_lose {
         return Ok(());
     }
-    // Leaving messages out is what a filter is for, so a script goes on.
+    // Leaving messages out is what a filter is for, so a script goes on. It also does if no loss is known.
     let lets_none_through = found.only.is_some_and(|only| only.fit == 0 && only.messages > 0);
-    let asks = (lets_none_through || !found.filtered.is_empty()) && consent::can_ask();
+    let asks = (may_lose || lets_none_through || !found.filtered.is_empty()) && consent::can_ask();
     consent::obtain(&consequence, careful.yes || !asks)
 }
 
@@ -237,7 +239,11 @@ fn describe(key: &str, found: &Losses) -> String {
     }
     let mut parts: Vec<String> = Vec::new();
     for ((queue, fate), messages) in queues.iter().take(QUEUES_NAMED) {
-        parts.push(format!("{} of {queue} {fate}", counted(*messages, "message")));
+        parts.push(format!(
+            "{}{} of {queue} {fate}",
+            at_least(&found.missing),
+            counted(*messages, "message")
+        ));
     }
     if queues.len() > QUEUES_NAMED {
         parts.push(format!("and so on for {} more queues", queues.len() - QUEUES_NAMED));
@@ -250,7 +256,8 @@ fn describe(key: &str, found: &Losses) -> String {
         ));
     }
     if parts.is_empty() {
-        parts.push("no message is lost now".to_owned());
+        let known = if found.missing.is_empty() { "" } else { "known " };
+        parts.push(format!("no {known}message is lost now"));
     }
     parts.extend(found.missing.iter().map(|node| format!("{} did not respond", node.at)));
     parts.join(", ")

@@ -14,21 +14,32 @@ const ELSEWHERE: [&str; 3] = ["` on that host", "` on its host", "` to run there
 static COMMAND_LINE: OnceLock<fn() -> Command> = OnceLock::new();
 /// The flags that lead to the node that was asked first, each with a space before it.
 static FLAGS: OnceLock<String> = OnceLock::new();
+/// Those that lead to the node that the user has named. They count until one is asked.
+static NAMED_FLAGS: OnceLock<String> = OnceLock::new();
 
-/// From now on, complete the commands of this `command_line`.
-pub fn recognise(command_line: fn() -> Command) {
+/// From now on, complete the commands of this `command_line`: with the user's `flags`, as long as no node has been asked.
+pub fn recognise(command_line: fn() -> Command, flags: &[String]) {
     COMMAND_LINE.get_or_init(|| command_line);
+    NAMED_FLAGS.get_or_init(|| joined(flags));
 }
 
 /// Have commands go where these `flags` lead, unless a node has been asked before.
 pub(crate) fn aim(flags: impl FnOnce() -> Vec<String>) {
-    FLAGS.get_or_init(|| flags().iter().map(|word| format!(" {}", quoted(word))).collect());
+    FLAGS.get_or_init(|| joined(&flags()));
+}
+
+fn joined(flags: &[String]) -> String {
+    flags.iter().map(|word| format!(" {}", quoted(word))).collect()
 }
 
 /// `text`, in which each command goes to the node that was asked, and no name passes for a flag. Not for JSON or for messages.
 pub fn pastable(text: &str) -> String {
     match COMMAND_LINE.get().filter(|_| text.contains("bruit ")) {
-        Some(command_line) => completed(text, &command_line(), FLAGS.get().map_or("", String::as_str)),
+        Some(command_line) => completed(
+            text,
+            &command_line(),
+            FLAGS.get().or_else(|| NAMED_FLAGS.get()).map_or("", String::as_str),
+        ),
         None => text.to_owned(),
     }
 }
@@ -71,10 +82,18 @@ fn addition(text: &str, is_in_backticks: bool, root: &Command, flags: &str) -> O
         Some(long) => long.is_empty() || known.iter().any(|flag| flag.get_long() == Some(long)),
         None => known.iter().filter_map(|flag| flag.get_short()).any(|short| word == format!("-{short}")),
     };
-    // A topic and a channel, at most.
-    let mut names = words.iter().take(2).take_while(|word| !is_flag(word));
+    // Nothing behind `--` is a flag, so a text names its switches first. A topic and a channel follow, at most.
+    let is_switch = |word: &str| {
+        let long = word.strip_prefix("--");
+        known
+            .iter()
+            .any(|flag| long.is_some() && flag.get_long() == long && !flag.get_action().takes_values())
+    };
+    let (switches, rest) = words.split_at(words.iter().take_while(|word| is_switch(word)).count());
+    let mut names = rest.iter().take(2).take_while(|word| !is_flag(word));
     if names.any(|name| name.trim_start_matches('\'').starts_with('-')) {
-        return Some((name_end, format!("{flags} --")));
+        let length: usize = switches.iter().map(|word| 1 + word.len()).sum();
+        return Some((name_end + length, format!("{flags} --")));
     }
     // The last word may be a flag whose value the user has to add.
     let fits_behind =
@@ -112,6 +131,7 @@ mod tests {
         Command::new("bruit").subcommands([
             Command::new("serve"),
             client("doctor").arg(flag("verbose").short('v')),
+            client("route").arg(flag("otherwise").action(clap::ArgAction::SetTrue)),
             client("members").arg(flag("forget")),
             client("channel").arg(Arg::new("action").value_parser(["delete"])),
             Command::new("key").subcommands([Command::new("generate"), client("list")]),
@@ -152,6 +172,7 @@ mod tests {
     fn no_name_passes_for_a_flag() {
         for (text, expected) in [
             ("`bruit channel delete -t/c`", "`bruit channel delete -- -t/c`"),
+            ("bruit route --otherwise '-t' TOPIC", "bruit route --otherwise -- '-t' TOPIC"),
             ("bruit channel delete t --c", "bruit channel delete -- t --c"),
             ("bruit policy set '-t' home=one", "bruit policy set -- '-t' home=one"),
         ] {

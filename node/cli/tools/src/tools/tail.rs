@@ -5,6 +5,7 @@ mod confirm;
 mod follow;
 
 use std::{
+    collections::BTreeMap,
     io::{self, Write},
     process::ExitCode,
     time::Duration,
@@ -70,6 +71,7 @@ pub struct TailArgs {
 /// # Errors
 /// The node cannot be reached, refuses, or has gone away.
 pub async fn tail(args: &TailArgs, output: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let mut creations = BTreeMap::new();
     let channel = match (&args.channel, args.from.http()) {
         (None, _) if args.classic => own_channel()?,
         (None, Some(http)) => return follow::follow(&http, args, output).await,
@@ -79,12 +81,12 @@ pub async fn tail(args: &TailArgs, output: &mut impl Write) -> anyhow::Result<Ex
         ),
         (Some(channel), http) => {
             if let Some(http) = http.filter(|_| !args.classic) {
-                confirm::ask(&http, args, channel).await?;
+                creations = confirm::ask(&http, args, channel).await?;
             }
             channel.clone()
         }
     };
-    consume(args, &channel, output).await?;
+    consume(args, &channel, creations, output).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -94,8 +96,14 @@ impl TailArgs {
     }
 }
 
-/// Print messages of `channel` until there are enough or the connection ends.
-async fn consume(args: &TailArgs, channel: &ChannelName, output: &mut impl Write) -> anyhow::Result<()> {
+/// Print messages of `channel` until there are enough or the connection ends. Each of the `creations` is said once its topic is
+/// subscribed to.
+async fn consume(
+    args: &TailArgs,
+    channel: &ChannelName,
+    creations: BTreeMap<TopicName, String>,
+    output: &mut impl Write,
+) -> anyhow::Result<()> {
     let topics: Vec<&TopicName> = args.topics().collect();
     // With a single source, its loss ends the command.
     let gives_up = args.from.is_one_node() && topics.len() == 1;
@@ -106,6 +114,7 @@ async fn consume(args: &TailArgs, channel: &ChannelName, output: &mut impl Write
     let mut consumer = Consumer::start(&args.from, channel, "bruit-tail", behaviour).await?;
     let mut left = if args.count == 0 { u64::MAX } else { args.count };
     consumer.pace.limit(left);
+    consumer.remarks.lock().extend(creations);
     topics.into_iter().for_each(|topic| consumer.subscribe(topic.clone()));
     while left > 0 {
         // The consumer ends only when it gives up.

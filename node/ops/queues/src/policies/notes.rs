@@ -106,7 +106,7 @@ fn note_on_backoff(Policy { pattern, key, value }: &Policy, after: &Policies) ->
 fn note_on_routing(Policy { pattern, key, value }: &Policy, view: &View, after: &Policies) -> Option<String> {
     match key.as_str() {
         STORE if value == "off" => Some(format!(
-            "messages that take no route are dropped; to keep them: bruit route add '{pattern}' TOPIC --otherwise"
+            "messages that take no route are dropped; to keep them: bruit route add --otherwise '{pattern}' TOPIC"
         )),
         DEAD_TO if !view.knows(value) && !after.is_routed(value) => {
             Some(format!("dead letters stay where they are until {value} exists: bruit topic create {value}"))

@@ -10,7 +10,10 @@ use bruit_layers::{
     certificates::{CertificateStatus, FlagFile, verifier},
 };
 use bruit_node::{Config, MeshError, Options};
-use bruit_tools::operate::upgrade::{self, Asked};
+use bruit_tools::{
+    operate::upgrade::{self, Asked},
+    terminal::advice::pastable,
+};
 use bruit_wire::{
     decode_text,
     human::{counted, span},
@@ -74,7 +77,7 @@ pub(super) async fn run(Inspected { settings, mut problems }: Inspected) -> anyh
         )?,
     }
     for warning in warnings {
-        writeln!(out, "warn   {warning}")?;
+        writeln!(out, "warn   {}", pastable(&warning))?;
     }
     if !problems.is_empty() {
         return Err(SettingsError(problems).into());

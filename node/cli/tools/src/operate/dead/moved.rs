@@ -4,12 +4,19 @@ use std::{process::ExitCode, sync::Arc};
 
 use bruit_cluster::ask::Missing;
 use bruit_fetch::escaped;
-use bruit_policy::{AND, Conditions};
-use bruit_queues::messages::{change::Outcome, selection::Selection};
+use bruit_policy::{AND, Conditions, moves::Letters};
+use bruit_queues::messages::{
+    change::Outcome,
+    errors::{ErrorGroup, by_kind},
+    message::MESSAGES_MAX,
+    peek::Messages,
+    selection::Selection,
+};
 use bruit_wire::{ChannelName, human::counted};
 
 use crate::{
     client::{
+        consumers,
         http::{self, Http},
         queue_name::QueueName,
         queues::{self, Queues},
@@ -25,6 +32,8 @@ pub(super) struct Places {
     pub(super) moved: Vec<Moved>,
     /// Whether a queue could not be looked into, as an exit code.
     pub(super) code: ExitCode,
+    /// The channels of the topic. `None` if the token may not see them.
+    channels: Option<Vec<String>>,
 }
 
 /// Some dead letters in the queue to which they were moved.
@@ -44,7 +53,7 @@ impl Places {
     ) -> anyhow::Result<Self> {
         // A token that may only consume sees no figures, and could not count moved letters either.
         let document = queues::document_of(http, &named.topic).await.unwrap_or_default();
-        let known = document.as_ref().map(Queues::read).transpose()?.unwrap_or_default();
+        let mut known = document.as_ref().map(Queues::read).transpose()?.unwrap_or_default();
         let row =
             |name: &ChannelName| known.channels().map(|(_, row)| row).find(|it| it.channel == name.as_str());
 
@@ -73,9 +82,30 @@ impl Places {
                 }
             }
         }
-        let is_dead_meant =
+        let mut is_dead_meant =
             moved.is_empty() || !known.missing.is_empty() || row(dead).is_some_and(|it| it.unfinished() > 0);
-        Ok(Self { is_dead_meant, moved, code })
+        let channels = document.map(|_| Vec::from_iter(known.channels().map(|(_, it)| it.channel.clone())));
+
+        let own = named.channel.as_ref().and_then(row);
+        let consumed = own.filter(|it| it.gets_letters == Some(Letters::Failed) && !it.holds_letters());
+        if let Some(count) = consumed.map(|it| it.unfinished()).filter(|count| *count > 0) {
+            if row(dead).is_none() {
+                (is_dead_meant, code) = (false, ExitCode::from(IN_PART));
+            }
+            known.keep(named.topic.as_str(), named.channel.as_ref().map(ChannelName::as_str));
+            remark!(
+                "bruit: {named} has a consumer{}, so what it holds is left out: {}. Stop the consumer, or name the channel \
+                 in which they failed",
+                consumers::named(http, &known).await,
+                counted(count, "message")
+            );
+        }
+        Ok(Self { is_dead_meant, moved, code, channels })
+    }
+
+    /// Whether the topic is known not to have a channel.
+    pub(super) fn lacks(&self, channel: &ChannelName) -> bool {
+        self.channels.as_ref().is_some_and(|all| all.iter().all(|it| it != channel.as_str()))
     }
 
     /// The queue to act on. Several may each have a copy of the same letters, so the user has to choose.
@@ -91,6 +121,14 @@ impl Places {
 }
 
 impl Moved {
+    /// The oldest of them, by their errors. There are none if the token may not look at them.
+    pub(super) async fn errors(&self, http: &Http) -> Vec<ErrorGroup> {
+        let target = format!("/messages?{}{}&n={MESSAGES_MAX}", self.queue.query(), self.selection.query());
+        let found = http.json(&target).await.and_then(|it| http::read::<Messages>(&it, "shows its messages"));
+        let messages = found.unwrap_or_default().messages.into_iter().map(|it| it.value);
+        by_kind(messages.filter_map(|it| Some((it.id, (0, it.error?)))).collect())
+    }
+
     /// Send them back to where they have died. Ask first if others get them too.
     pub(super) async fn redrive(
         &self,

@@ -1,10 +1,11 @@
 //! One subscription at one node.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{anyhow, bail};
 use bruit_client::connection::{Connection, Received, Reply};
 use bruit_wire::{ChannelName, TopicName, nsq};
+use parking_lot::Mutex;
 use tokio::{
     select,
     sync::mpsc,
@@ -23,6 +24,9 @@ const OVERRUN_FACTOR: u64 = 4;
 /// How long to wait for the node to confirm the end of the subscription.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
+/// What to tell the user of a topic, once a node has taken the subscription.
+pub(super) type Remarks = Arc<Mutex<BTreeMap<TopicName, String>>>;
+
 /// What all connections of a consumer share.
 #[derive(Debug, Clone)]
 pub(super) struct Shared {
@@ -30,6 +34,7 @@ pub(super) struct Shared {
     pub(super) introduction: Introduction,
     pub(super) messages: mpsc::UnboundedSender<Message>,
     pub(super) pace: Arc<Pace>,
+    pub(super) remarks: Remarks,
     /// Whether a failed message pauses only its own topic.
     pub(super) pauses_by_topic: bool,
 }
@@ -60,6 +65,8 @@ pub(super) async fn run(address: &TcpAddress, topic: &TopicName, shared: &Shared
         }
         other => bail!("the node responds to the subscription with {other:?}"),
     }
+    let remark = shared.remarks.lock().remove(topic);
+    remark.iter().for_each(|text| remark!("{text}"));
     let (answers, mut answered) = mpsc::unbounded_channel();
     let pace = &shared.pace;
     let group = shared.pauses_by_topic.then(|| topic.clone());

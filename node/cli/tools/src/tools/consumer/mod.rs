@@ -189,6 +189,7 @@ pub(crate) struct Consumer {
     topics: mpsc::UnboundedSender<TopicName>,
     running: JoinHandle<anyhow::Result<()>>,
     pub(crate) pace: Arc<Pace>,
+    pub(crate) remarks: connection::Remarks,
 }
 
 /// A message that needs an answer.
@@ -239,7 +240,9 @@ impl Consumer {
         let (messages, incoming) = mpsc::unbounded_channel();
         let (topics, wanted) = mpsc::unbounded_channel();
         let pace = Arc::new(Pace::new(from.max_in_flight()?, behaviour.turns).with(Retries::of(&options)));
+        let remarks = connection::Remarks::default();
         let shared = connection::Shared {
+            remarks: Arc::clone(&remarks),
             channel: channel.clone(),
             introduction,
             messages,
@@ -248,7 +251,7 @@ impl Consumer {
             pauses_by_topic: !from.targets.is_empty(),
         };
         let running = Handle::current().spawn(discovery::run(from.places(&behaviour).await?, shared, wanted));
-        Ok(Self { incoming, topics, running, pace })
+        Ok(Self { incoming, topics, running, pace, remarks })
     }
 
     /// Also consume `topic` from now on.
