@@ -131,7 +131,7 @@ async function emptyAndDelete() {
   stop = await fill('retired')
   await visit('topics/retired/work')
   await button('Delete…').click()
-  await counted(/work\.dead stays, with (4) dead letters.*connected: .*retired-1/, 'work')
+  await counted(/work\.dead stays, with (4) dead letters.*connected: .*retired-1 on \S/, 'work')
   await shows(page, 'dialog pre', `bruit channel delete retired work --node ${first.http}`)
   await examine(page, 'delete-channel')
   await compare('delete of a channel', { pattern: /and (\d+) unfinished/, expected: 22, measure: () => unfinished('retired') })
@@ -154,6 +154,29 @@ async function emptyAndDelete() {
   await visit('topics/unclaimed')
   await button('Empty…').click()
   await compare('empty of a topic', { pattern: /yet, ([\d,]+) messages/, typed: 'unclaimed', expected: 10_201, measure: () => unfinished('unclaimed') })
+}
+
+/** A count that lacks a frozen host says so, and drops nothing once that host has more. */
+async function countAgain() {
+  await first.post('declare?topic=-frozen&channel=work')
+  for (const host of hosts) await host.publish('-frozen', 4)
+  await visit('topics/-frozen/work')
+  await button('Empty…').waitFor()
+  second.process.kill('SIGSTOP')
+  await button('Empty…').click()
+  await counted(/Drops at least (\d+) unfinished.*web-2 did not respond/, 'work')
+  await shows(page, 'dialog pre', `bruit channel empty --node ${first.http} -- -frozen work`)
+  second.process.kill('SIGCONT')
+  await until('all count', async () => (await first.get('mesh/queues?topic=-frozen'))?.missing.length === 0)
+
+  // An open dialog also counts again by itself after a while.
+  const isClicked = await page.locator('dialog').evaluate((dialog) => {
+    const isPartial = dialog.innerText.includes('at least')
+    if (isPartial) dialog.querySelector('footer button:last-child').click()
+    return isPartial
+  })
+  if (isClicked) await shows(page, 'dialog', 'The count has changed')
+  await compare('empty after a thaw', { pattern: /Drops (\d+) unfinished/, expected: 8, measure: () => unfinished('-frozen') })
 }
 
 async function selectByField() {
@@ -185,10 +208,14 @@ async function selectByField() {
 async function sendBack() {
   for (const queue of ['graves&channel=all', 'tried&channel=work', 'tried&channel=audit']) await first.post(`declare?topic=${queue}`)
   await first.post('policies/set?pattern=tried/work&key=dead-to&value=graves')
-  await first.publish('tried', 3)
+  await first.publish('tried', 2)
   await bury('tried')
+  await first.publish('tried', 1)
+  const { messages } = await (await fetch(`http://${first.http}/pull?topic=tried&channel=work&wait=20s`, { method: 'POST' })).json()
+  await first.post(`nack?topic=tried&channel=work&dead=true&error=no+stock&receipt=${messages[0].receipt}`)
   await until('they have moved', async () => (await unfinished('graves', 'all')) === 3)
   await visit('letters/graves/all')
+  await shows(page, 'table', 'no stock')
   await button('Redrive…').click()
   await counted(/(3) dead letters will be published again where they failed, so these get them too: tried\/audit/)
   await compare('redrive of moved letters', { pattern: /Redrive (\d+) message/, expected: 3, measure: () => unfinished('graves', 'all') })
@@ -265,5 +292,5 @@ async function forget() {
 await run(async () => {
   await whole(hosts)
   page = await open(first, 'overview')
-  for (const test of [drain, changeMessages, emptyAndDelete, selectByField, sendBack, purgeByError, dropByPolicy, forget]) await test()
+  for (const test of [drain, changeMessages, emptyAndDelete, countAgain, selectByField, sendBack, purgeByError, dropByPolicy, forget]) await test()
 })

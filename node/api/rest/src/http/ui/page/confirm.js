@@ -30,6 +30,9 @@ function countOf(counts, form, set) {
   return mine
 }
 
+/** The hosts that have not counted. */
+const uncounted = (said) => (said?.away ?? said?.missing?.map(({ host }) => host) ?? []).join()
+
 /** A longer command is folded, or it would push the buttons out of view. */
 const COMMAND_MAX = 400
 
@@ -39,10 +42,11 @@ const commandOf = (text) =>
 /**
  * Asks before something is done; what cannot be undone wants a name `typed`. `act(form)` does it and returns what to say.
  * `says`, `command`, `doing` and fields may be functions of what the form holds. `counts(form, isWanted)` asks the nodes what would
- * happen: all these get its answer too, and the last step waits for it. `leaving` is the word for doing nothing.
+ * happen: all these get its answer too, and the last step waits for it. `doubts(said)` is what is uncertain about a count. If there
+ * is any, the last step counts again, and asks again unless that is still the same. `leaving` is the word for doing nothing.
  */
 export const confirm =
-  ({ set, refresh, at, title, says, command, typed, doing, act, counts, leaving = 'Cancel' }, ...fields) =>
+  ({ set, refresh, at, title, says, command, typed, doing, act, counts, doubts = uncounted, leaving = 'Cancel' }, ...fields) =>
   ({ form, settled, busy }) => {
     const found = counts ? countOf(counts, settled, set) : {}
     const now = (part) => (typeof part === 'function' ? part(form, found.said) : part)
@@ -50,8 +54,18 @@ export const confirm =
     const submit = async (event) => {
       event.preventDefault()
       set({ busy: true, fault: null })
+      const values = Object.fromEntries(new FormData(event.target))
       try {
-        const said = await act(Object.fromEntries(new FormData(event.target)), found.said)
+        if (doubts(found.said)) {
+          const again = await counts(settled, () => true)
+          // The user may have left meanwhile.
+          if (latest.counts !== counts || !event.target.closest('dialog[open]')) return
+          if (doubts(again) !== doubts(found.said)) {
+            latest = { ...found, said: again, until: performance.now() + HOLDS }
+            return set({ busy: false, fault: 'The count has changed, and nothing was done. Check it, and confirm again.' })
+          }
+        }
+        const said = await act(values, found.said)
         set({ dialog: null, said })
         refresh(true)
       } catch (error) {
@@ -95,8 +109,16 @@ export async function atOnce({ set, refresh }, act) {
   refresh(true)
 }
 
+/** A command with its `names` and `flags`. A name that begins with a hyphen has to come last, or it would pass for a flag. */
+export const written = (verb, names, flags = '') =>
+  names.some((name) => /^'?-/.test(name)) ? `bruit ${verb}${flags} -- ${names.join(' ')}` : `bruit ${verb} ${names.join(' ')}${flags}`
+
 /** A command, or a list of them, for the node `at` this address. Without it they would change the mesh of whoever pastes them. */
-export const aimed = (commands, at) => [commands].flat().map((command) => (at ? `${command} --node ${quoted(at)}` : command)).join('\n')
+export function aimed(commands, at) {
+  const node = at ? ` --node ${quoted(at)}` : ''
+  const withNode = (command) => (command.includes(' -- ') ? command.replace(/^bruit( [a-z]+(?= ))+/, (verb) => verb + node) : command + node)
+  return [commands].flat().map(withNode).join('\n')
+}
 
 /** A word of a command, as a shell takes it. */
 export const quoted = (text) => (/^[\w.,:@%+=/-]+(#ephemeral)?$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`)

@@ -1,11 +1,11 @@
 // What can be done to queues. Each dialog says what will happen and which command does the same; the answer of every node is
 // said afterwards.
 
-import { atOnce, confirm, field } from './confirm.js'
+import { atOnce, confirm, field, written } from './confirm.js'
 import { h } from './dom.js'
 import { countedExactly, exactly } from './format.js'
 import { ask, askPatiently, post, query } from './live.js'
-import { clientsNow, connected, contentsOf, notWaiting, strandedOn, unheard } from './losses.js'
+import { atLeast, clientsNow, connected, contentsOf, located, notWaiting, strandedOn, unheard } from './losses.js'
 import { address, button, facts, isForWorkers, may } from './parts.js'
 
 const nodes = (places) => (places.length === 1 ? places[0].host : `${places.length} nodes`)
@@ -29,7 +29,7 @@ function change(tools, verb, state, topic, channel) {
     ...tools,
     title: `${verb} ${name}?`,
     doing: `${verb} ${kind}`,
-    command: `bruit ${kind} ${action} ${channel ? `${topic} ${channel}` : topic}`,
+    command: written(`${kind} ${action}`, channel ? [topic, channel] : [topic]),
     act: async () => {
       const report = await post(`${kind}/${action}`, { topic, channel, format: 'json' })
       if (action === 'delete') location.hash = address('topics', channel && topic)
@@ -59,8 +59,8 @@ const emptying = (tools, topic, channel) =>
     counts: () => contentsOf(topic, channel),
     says: onceCounted((found) => [
       channel
-        ? [`Drops ${countedExactly(found.inside, 'unfinished message')} of this channel on all nodes.`, notWaiting(found), ` Other channels of ${topic} keep theirs.`]
-        : `Drops what no channel has received yet, ${countedExactly(found.outside, 'message')} on all nodes. Channels keep theirs.`,
+        ? [`Drops ${atLeast(found)}${countedExactly(found.inside, 'unfinished message')} of this channel on all nodes.`, notWaiting(found), ` Other channels of ${topic} keep theirs.`]
+        : `Drops what no channel has received yet, ${atLeast(found)}${countedExactly(found.outside, 'message')} on all nodes. Channels keep theirs.`,
       unheard(found),
     ]),
   })
@@ -72,10 +72,10 @@ const deleting = (tools, topic, channel, heldIn) =>
     counts: async () => {
       const [contents, clients] = await Promise.all([contentsOf(topic, channel, heldIn), clientsNow()])
       const consumers = clients.filter((one) => one.topic === topic && (!channel || one.channel === channel) && !isForWorkers(one))
-      return { ...contents, names: [...new Set(consumers.map((one) => one.id || one.address))].toSorted() }
+      return { ...contents, names: [...new Set(consumers.map(located))].toSorted() }
     },
     says: onceCounted((found) => [
-      `Deletes ${channel ? 'it' : 'all its channels'} and ${countedExactly(found.inside + (channel ? 0 : found.outside), 'unfinished message')} on all nodes.`,
+      `Deletes ${channel ? 'it' : 'all its channels'} and ${atLeast(found)}${countedExactly(found.inside + (channel ? 0 : found.outside), 'unfinished message')} on all nodes.`,
       notWaiting(found),
       ' This cannot be undone.',
       found.dead > 0 && ` The channel ${heldIn} stays, with ${countedExactly(found.dead, 'dead letter')}.`,
@@ -166,6 +166,8 @@ export const forgetting = (tools, node) =>
     title: `Forget ${node.host}?`,
     typed: node.host,
     counts: () => strandedOn(node.id),
+    // What is known changes as the others notice that it has gone, and as a replica takes over.
+    doubts: String,
     says: onceCounted((stranded) => [
       'All nodes forget it.',
       stranded > 0 && ` It was last known to have ${countedExactly(stranded, 'message')}. They are lost unless it comes back, or a replica is about to take over.`,

@@ -1,11 +1,11 @@
 // What can be done to messages that are picked by time, id, text or conditions: have a channel skip them or deliver them again, and the same
 // for dead letters. The nodes count them before the last step.
 
-import { confirm, field, quoted } from './confirm.js'
+import { confirm, field, quoted, written } from './confirm.js'
 import { h } from './dom.js'
 import { countedExactly as counted, exactly } from './format.js'
 import { askPatiently, query } from './live.js'
-import { contentsOf } from './losses.js'
+import { atLeast, contentsOf, unheard } from './losses.js'
 
 /** Most ids in one request. Proxies refuse an address of more than 8 KB. */
 const IDS_AT_ONCE = 300
@@ -81,15 +81,16 @@ const picking = ({ verb, wanted, tells, told, doing, ...more }, ...fields) =>
         if (!report) return 'Counting…'
         const { number, gone, away, created, hint } = report
         return [
+          number > 0 && away.length > 0 && verb !== 'cancel' && 'At least ',
           tells(number, report),
           period(report),
-          gone && ` Some from before ${new Date(gone.before_ms).toLocaleString('sv')} are gone: ${gone.why}.`,
-          away.length > 0 && ` Without those on ${away.join(', ')}, which does not respond.`,
+          gone && ` Some from before ${new Date(gone.before_ms).toLocaleString('sv')} ${gone.is_unsure ? 'may be' : 'are'} gone: ${gone.why}.`,
+          unheard(report),
           hint && ` Hint: ${hint}.`,
           created && h('b', ` There is no channel ${created}. This creates it, and it gets every new message of the topic too.`),
         ]
       },
-      doing: (_, report) => (report?.number > 0 ? `${doing} ${counted(report.number, 'message')}` : doing),
+      doing: (_, report) => (report?.number > 0 ? `${doing} ${atLeast(report)}${counted(report.number, 'message')}` : doing),
       act: async (form, { from, to }) => {
         // “now” and “-1h” mean the times that were counted and shown.
         const request = wanted(form)
@@ -135,7 +136,7 @@ export const replaying = (tools, topic, channel, channels) => {
       told: (number) => `${counted(number, 'message')} will be delivered again.`,
       command: (form) => {
         const { channel: to, rate, ...more } = values(form)
-        return `bruit replay ${topic}/${to}${flags({ ...more, rate: rate && `${rate}/s` })}${channels?.includes(to) === false ? ' --create' : ''}`
+        return written('replay', [`${topic}/${to}`], flags({ ...more, rate: rate && `${rate}/s` }) + (channels?.includes(to) === false ? ' --create' : ''))
       },
       doing: 'Replay',
     },
@@ -163,7 +164,7 @@ export const skipping = (tools, topic, channel, channels) => {
       told: (number) => `${counted(number, 'message')} skipped.`,
       command: (form) => {
         const { channel: of, ...more } = values(form)
-        return `bruit skip ${topic}/${of}${flags(more)}`
+        return written('skip', [`${topic}/${of}`], flags(more))
       },
       doing: 'Skip',
     },
@@ -185,7 +186,7 @@ export const cancelling = (tools, topic, id) =>
       copies > 0 && ` That also cancels ${counted(copies, 'message')} in the topics to which routes have copied it.`,
     ],
     told: (number) => `${counted(number, 'message')} cancelled.`,
-    command: `bruit cancel ${topic} --id ${id}`,
+    command: written('cancel', [topic], flags({ id })),
     doing: 'Cancel',
     leaving: 'Keep it',
   })
@@ -202,7 +203,7 @@ export const promoting = (tools, topic, channel) =>
       wanted: ({ which, ...more }) => ({ topic, channel, retrying: which !== 'all', ...more }),
       tells: (number, report) => `${delays(report)} will be due now. This cannot be undone.`,
       told: (number) => `${counted(number, 'message')} promoted.`,
-      command: ({ which, ...more }) => `bruit promote ${topic}/${channel}${which === 'all' ? '' : ' --retrying'}${flags(more)}`,
+      command: ({ which, ...more }) => written('promote', [`${topic}/${channel}`], (which === 'all' ? '' : ' --retrying') + flags(more)),
       doing: 'Promote',
     },
     h('label', 'Which', h('select', { name: 'which' }, h('option', 'Only retries'), h('option', { value: 'all' }, 'Retries and scheduled messages'))),
@@ -235,7 +236,7 @@ export const redriving = (tools, chosen) => {
       command: (form) => {
         const { into, rate, only } = values(form)
         const more = { only, id: !error && ids?.join(','), error, rate: rate && `${rate}/s`, into: into !== channel && into }
-        return `bruit dead redrive ${topic}/${channel}${flags(more)}`
+        return written('dead redrive', [`${topic}/${channel}`], flags(more))
       },
       doing: 'Redrive',
     },
@@ -254,6 +255,6 @@ export const purging = (tools, chosen) =>
     wanted: () => deadLetters(chosen),
     tells: (number) => `${counted(number, 'dead letter')} will be dropped on all nodes. This cannot be undone.`,
     told: (number) => `${counted(number, 'dead letter')} dropped.`,
-    command: (chosen.ids ? inParts(chosen.ids) : [null]).map((id) => `bruit dead purge ${chosen.topic}/${chosen.channel}${flags({ only: chosen.only, id })}`),
+    command: (chosen.ids ? inParts(chosen.ids) : [null]).map((id) => written('dead purge', [`${chosen.topic}/${chosen.channel}`], flags({ only: chosen.only, id }))),
     doing: 'Purge',
   })

@@ -26,7 +26,7 @@ function messagesOf(topics, wanted = () => true) {
   }
 }
 
-/** A topic, or one channel of it. `dead` are the messages of the channel `heldIn`, and `away` the hosts whose last known figures are counted. */
+/** A topic, or one channel of it. `dead` are the messages of the channel `heldIn`, and `away` the hosts that have not counted. Of one that is down, its neighbours may remember some. */
 export async function contentsOf(topic, channel, heldIn) {
   const { topics, missing } = await askPatiently(`../mesh/queues?${query({ topic })}`)
   const rows = [...topics, ...missing.flatMap((node) => node.topics)].filter((row) => row.topic === topic)
@@ -58,4 +58,12 @@ export function connected({ consumers, names }) {
   return consumers > 0 && ` It has ${counted(consumers, 'consumer')}. One that subscribes again creates its channel anew.`
 }
 
-export const unheard = ({ away }) => away.length > 0 && ` For ${some(away)}, without a response, this counts what was last known.`
+/** A consumer with its host. Its name alone may be a tag that its library has made up. */
+export function located({ id, host, address }) {
+  const place = host || address
+  return !id ? place : id.includes(place) ? id : `${id} on ${place}`
+}
+
+/** What comes before a count that lacks the hosts that are `away`, and what comes after it. */
+export const atLeast = ({ away }) => (away.length > 0 ? 'at least ' : '')
+export const unheard = ({ away }) => away.length > 0 && ` ${some(away)} did not respond, and may have more.`

@@ -10,6 +10,8 @@ const [COMPARED, RECENT] = [1000, 200]
 
 /** Groups of errors that are shown. */
 const ERRORS = 8
+/** Characters of an error that fit into a row. */
+const CAUSE = 60
 
 /** What failed for good, and what the failures have in common. */
 export const deadLetters = {
@@ -32,8 +34,8 @@ export const deadLetters = {
   },
 }
 
-/** Nodes call every failed attempt a requeue. */
-const cause = ({ died }) => (died === 'requeued' ? 'failed' : died)
+/** Nodes call every failed attempt a requeue. A letter that was moved has only its error. */
+const cause = ({ died, error }) => (died === 'requeued' ? 'failed' : (died ?? error?.slice(0, CAUSE)))
 
 const none = () =>
   h(

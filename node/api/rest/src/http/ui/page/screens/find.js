@@ -1,6 +1,6 @@
 // One box for "where is this message?". The search is part of the address, so it can be passed on as a link.
 
-import { aimed, quoted } from '../confirm.js'
+import { aimed, quoted, written } from '../confirm.js'
 import { h } from '../dom.js'
 import { count, counted, dated } from '../format.js'
 import { cancelling } from '../history.js'
@@ -87,7 +87,7 @@ function reach({ pattern, sought, messages, searched, isRunning, more, oldest, g
       : h('p', { role: 'status' }, isRunning ? `Searching… ${count(messages.length)} found in ${counted(searched, 'message')} so far.` : outcome),
     [...new Map(missing.map((one) => [one.node, one])).values()].map(({ host, why }) => h('p.warn.answer', `What ${host} has may be missing: ${why}.`)),
     !more && Object.entries(gone).slice(0, 5).map(([topic, { before_ms, why }]) => h('p.soft', `${topic} may lack messages from before ${dated(before_ms)}: ${why}.`)),
-    h('code', aimed(`bruit find ${quoted(pattern)} ${quoted(sought)}`, at)),
+    h('code', aimed(written('find', [quoted(pattern), quoted(sought)]), at)),
   )
 }
 

@@ -1,4 +1,4 @@
-import { confirm, field, quoted } from '../confirm.js'
+import { confirm, field, quoted, written } from '../confirm.js'
 import { h } from '../dom.js'
 import { bytes, count, counted } from '../format.js'
 import { aside, askPatiently, labelOf, post, query } from '../live.js'
@@ -125,6 +125,7 @@ const costs = (report, key) => {
   const sum = (dead) => report.losses.reduce((sum, lost) => sum + (lost.dead === dead ? lost.messages : 0), 0)
   const [dropped, dead] = [sum(false), sum(true)]
   const away = report.missing.map(({ host }) => host).join(', ')
+  const least = away ? 'At least ' : ''
   const { only, value, filtered = [], notes = [] } = report
   const unseen = filtered.reduce((sum, lost) => sum + lost.messages, 0)
   return [
@@ -134,10 +135,10 @@ const costs = (report, key) => {
         only.fit > 0 ? 'span' : 'b',
         ` It would have let through ${only.fit > 0 ? count(only.fit) : 'none'} of the last ${counted(only.messages, 'message')}, and finished the others unseen.`,
       ),
-    unseen > 0 && h('b', ` ${report.filtered_more ? 'At least ' : ''}${counted(unseen, 'waiting message')} will be finished unseen.`),
+    unseen > 0 && h('b', ` ${report.filtered_more ? 'At least ' : least}${counted(unseen, 'waiting message')} will be finished unseen.`),
     notes.map((note) => ` Note that ${note}.`),
-    dropped > 0 && h('b', ` ${counted(dropped, 'message')} ${fates[key] ?? 'will be dropped'}. This cannot be undone.`),
-    dead > 0 && h('b', ` ${counted(dead, 'message')} will be put aside as dead.`),
+    dropped > 0 && h('b', ` ${least}${counted(dropped, 'message')} ${fates[key] ?? 'will be dropped'}. This cannot be undone.`),
+    dead > 0 && h('b', ` ${least}${counted(dead, 'message')} will be put aside as dead.`),
     away && ` ${away} did not say what it loses.`,
   ]
 }
@@ -155,7 +156,7 @@ const setting = (tools, { who }, keys, row) => {
       says: (form, report) => ['It applies on all nodes, also on those that are away, when they are back.', report && costs(report, values(form).key)],
       command: (form) => {
         const { pattern, key, value } = values(form)
-        return `bruit policy set ${quoted(pattern || 'PATTERN')} ${key}=${value ? quoted(value) : 'VALUE'}`
+        return written('policy set', [quoted(pattern || 'PATTERN'), `${key}=${value ? quoted(value) : 'VALUE'}`])
       },
       doing: 'Set policy',
       act: async (form) => {
@@ -183,7 +184,7 @@ const unsetting = (tools, { who }, { pattern, key, value }) =>
     title: `Unset ${key} for ${pattern}?`,
     counts: () => askPatiently(`../policies/losses?${query({ pattern, key })}`),
     says: (_, report) => [`It is ${value} now. The next pattern that fits decides instead, or none.`, report && costs(report, key)],
-    command: `bruit policy unset ${quoted(pattern)} ${key}`,
+    command: written('policy unset', [quoted(pattern), key]),
     doing: 'Unset policy',
     act: async () => {
       const warning = await post('policies/unset', { pattern, key, by: who.name })

@@ -1,4 +1,4 @@
-import { confirm, field, quoted } from '../confirm.js'
+import { confirm, field, quoted, written } from '../confirm.js'
 import { h } from '../dom.js'
 import { count } from '../format.js'
 import { aside, labelOf, post, query } from '../live.js'
@@ -20,7 +20,7 @@ export function routing(data, set, tools, topic, isOptional) {
     class: 'policies',
     note: 'copy what is published to other topics',
     tools: [button('Add route…', () => set({ dialog: adding(tools, data, topic) }), may(data))],
-    id: (row) => `${flags(row)} ${row.key}`,
+    id: (row) => `${commandFor('add', row)} ${row.key}`,
     rows: routes.slice(0, SHOWN),
     empty: refused ? refused.message : said ? 'There are none.' : '',
     columns: [
@@ -38,9 +38,9 @@ export function routing(data, set, tools, topic, isOptional) {
   })
 }
 
-/** A route as the commands take it. */
-const flags = ({ source, target, only, otherwise }) =>
-  `${quoted(source || 'SOURCE')} ${quoted(target || 'TARGET')}${only ? ` --only ${quoted(only)}` : ''}${otherwise ? ' --otherwise' : ''}`
+/** The command that does something to a route. */
+const commandFor = (verb, { source, target, only, otherwise }) =>
+  written(`route ${verb}`, [quoted(source || 'SOURCE'), quoted(target || 'TARGET')], `${only ? ` --only ${quoted(only)}` : ''}${otherwise ? ' --otherwise' : ''}`)
 
 const adding = (tools, { who }, topic) => {
   const values = ({ source = topic, target, only }) =>
@@ -50,7 +50,7 @@ const adding = (tools, { who }, topic) => {
       ...tools,
       title: 'Add a route',
       says: 'It applies on all nodes, to what is published from now on.',
-      command: (form) => `bruit route add ${flags(values(form))}`,
+      command: (form) => commandFor('add', values(form)),
       doing: 'Add route',
       act: async (form) => `The route is added. ${await post('routes/add', { ...values(form), by: who.name })}`.trim(),
     },
@@ -66,7 +66,7 @@ const removing = (tools, { who }, { source, target, only, otherwise }) =>
     ...tools,
     title: `Remove the route from ${source} to ${target}?`,
     says: `${target} keeps what it has, and gets nothing more this way.`,
-    command: `bruit route rm ${flags({ source, target, only, otherwise })}`,
+    command: commandFor('rm', { source, target, only, otherwise }),
     doing: 'Remove route',
     act: async () => `The route is removed. ${await post('routes/remove', { source, target, only, otherwise, by: who.name })}`.trim(),
   })

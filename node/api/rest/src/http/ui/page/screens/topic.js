@@ -1,4 +1,5 @@
 import { charted, spark } from '../chart.js'
+import { aimed, written } from '../confirm.js'
 import { creating, hiding, publishing, ruling } from '../dialogs.js'
 import { h } from '../dom.js'
 import { flow, isTall, neighboursOf } from '../flow.js'
@@ -120,7 +121,7 @@ function numbers(topic, data, state, set, tools) {
 /** Messages wait for a first channel; any consumer makes one. */
 const unread = (name, { nodes, node }) => [
   'Nobody consumes this topic yet. Messages wait for its first channel:',
-  h('div', h('code', `bruit tail ${name} --channel first --node ${nodes.find(({ id }) => id === node).http}`)),
+  h('div', h('code', aimed(written('tail', [name], ' --channel first'), nodes.find(({ id }) => id === node).http))),
 ]
 
 /** A name that no node holds: it may be new, mistyped, or lie on a node that is away. */
