@@ -18,7 +18,7 @@ use bruit_policy::{
 };
 use bruit_queues::Author;
 use bruit_watch::events::event::{Event, Level};
-use bruit_wire::{MeshMs, TopicName};
+use bruit_wire::{MeshMs, TopicName, amqp};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -35,7 +35,7 @@ const ASKED_AT_ONCE: usize = 512;
 /// How long a record stays at least. A host that has joined beyond a partition becomes a member a moment after its peers are back.
 const SPREAD_WITHIN: Duration = Duration::from_secs(10);
 
-/// For each of some bindings, whether a node may have messages that it has yet to route by it.
+/// For each of some bindings, whether a node may have messages that it has yet to route by it, or to hand over.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AreOwed(Vec<Asked>);
 
@@ -62,8 +62,10 @@ impl Question for AreOwed {
                 Some(key) => former_binding(&view, key).is_some(),
                 None => view.policy(exchange, route_key).is_some(),
             };
-            node.broker.topic(exchange).is_some()
-                && (!has_heard || node.mesh.policies().is_late_route(exchange, route_key))
+            let is_late = !has_heard || node.mesh.policies().is_late_route(exchange, route_key);
+            let target_node = route_key.split(':').nth(1).and_then(amqp::node_of).map(NodeId::new);
+            (is_late && node.broker.topic(exchange).is_some())
+                || target_node.is_some_and(|it| server.queues.router.holds_messages_for(it))
         };
         self.0.iter().map(is_owed).collect()
     }

@@ -61,8 +61,8 @@ pub(super) struct Age {
 }
 
 impl Age {
-    /// A request that seems to have been under way for less was not held up: that may be a mere difference of clocks.
-    const PROMPT: Duration = Duration::from_millis(250);
+    /// A message that seems to be younger was not held up: that may be a mere difference of clocks.
+    pub(super) const PROMPT: Duration = Duration::from_millis(250);
 
     pub(super) const fn exactly(age: Duration) -> Self {
         Self { least: age, greatest: age }
@@ -70,9 +70,12 @@ impl Age {
 
     /// The age on arrival, if a request seems to have been `under_way` for so long.
     pub(super) fn after(self, under_way: Duration) -> Self {
-        let added =
-            if under_way < Self::PROMPT { Duration::ZERO } else { under_way.saturating_add(Self::PROMPT) };
-        Self { greatest: self.greatest.saturating_add(added), ..self }
+        let greatest = self.greatest.saturating_add(under_way);
+        if greatest < Self::PROMPT {
+            self
+        } else {
+            Self { greatest: greatest.saturating_add(Self::PROMPT), ..self }
+        }
     }
 }
 
@@ -284,5 +287,21 @@ impl PublishRouter {
         let age = Age::exactly(age);
         let all = self.links.0.lock().get(target).map(|it| it.all.clone()).unwrap_or_default();
         all.iter().filter(|it| it.0.is_owed(&view, now, age)).for_each(|it| (it.0.on_gap)(why));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn even_a_short_way_counts_for_a_message_that_was_held_up() {
+        let greatest = |told, under_way| {
+            Age::exactly(Duration::from_millis(told))
+                .after(Duration::from_millis(under_way))
+                .greatest
+                .as_millis()
+        };
+        assert_eq!([greatest(2, 40), greatest(2000, 40), greatest(2, 900)], [2, 2290, 1152]);
     }
 }

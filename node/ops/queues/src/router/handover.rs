@@ -158,7 +158,8 @@ impl Outbox {
         let publishes = fitting.map(|it| Publish {
             serial: Serial { start, number: it.number },
             age: millis(it.published_at.elapsed()),
-            doubt: millis(it.doubt),
+            // One that is confirmed already counts as held up, however young it is.
+            doubt: millis(if it.respond.is_none() { it.doubt.max(Age::PROMPT) } else { it.doubt }),
             targets: it.targets.clone(),
             messages: Arc::clone(&it.messages),
         });
@@ -182,6 +183,12 @@ impl Outbox {
 }
 
 impl PublishRouter {
+    /// Whether confirmed messages are still on their way to a node's exclusive queues.
+    pub fn holds_messages_for(&self, node: NodeId) -> bool {
+        let outboxes = &self.handovers.sending.lock().outboxes;
+        outboxes.get(&node).and_then(|it| it.waiting.front()).is_some_and(|it| it.respond.is_none())
+    }
+
     /// Whether a node that a client has named can have an outbox.
     pub(super) fn has_room_for(&self, node: NodeId) -> bool {
         let view = self.mesh.view();
