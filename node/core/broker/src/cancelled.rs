@@ -38,7 +38,7 @@ impl Broker {
     pub fn prune_cancelled(&self) -> Vec<(TopicKey, RangeSet)> {
         let all = &self.shared().cancelled;
         for (key, numbers) in self.noted_cancelled() {
-            if let Some(present) = self.replicas().present(&key) {
+            if let Some(present) = self.replicas().present_among(&key, &numbers) {
                 all.lock().entry(key).and_modify(|it| it.follow_copy(&present));
             } else {
                 let stored = self.topic(key.as_str()).map(|topic| topic.cancelled()).unwrap_or_default();

@@ -13,7 +13,7 @@
 //! |---|---|---|
 //! | in [`flight`] (`F`) | a delivery | its consumer answers or goes, or its time is up; see [`leases`] for those without one |
 //! | [`requeued`] (`R`) | a failed delivery, a delay that is over, or [sorting](sorted) | it is delivered |
-//! | deferred (`D`) | REQ with a delay, a backoff, or DPUB | it is due |
+//! | [`deferred`] (`D`) | REQ with a delay, a backoff, or DPUB | it is due |
 //! | parked | a [key](key_order) that is busy, or a filter that may be outdated | its key is free, or the filter is certain |
 //! | [`redeliveries`] | a replay, a redrive, or a copy [`fetched`] from another node | it is delivered |
 //! | [`failed`] | the last attempt, or a bound | it has become a dead letter |
@@ -29,6 +29,7 @@
 mod answers;
 pub mod bounds;
 mod cache;
+mod deferred;
 pub mod delivery;
 pub mod dropped;
 mod emptying;
@@ -66,7 +67,6 @@ use std::{
 
 use bruit_journal::{
     checkpoint::HeldRange,
-    dense_map::DenseMap,
     ranges::{RangeMap, RangeSet},
     store::ReadBack,
 };
@@ -76,6 +76,7 @@ use bytes::Bytes;
 pub use self::{answers::RequeueError, turns::Reader};
 use self::{
     cache::Cache,
+    deferred::DeferredMessages,
     dropped::{DropPolicy, Dropped},
     expiry::Expiry,
     failed::Failed,
@@ -115,7 +116,7 @@ pub struct Queue {
     pub cursor: Source,
     pub flight: Flight,
     requeued: Requeued,
-    deferred: DenseMap<DeferredKey, Deferred>,
+    deferred: DeferredMessages,
     /// Those that wait for no time, but behind another one with their key or for a filter. Each has its deliveries so far.
     parked: BTreeMap<u64, u16>,
     redeliveries: Redeliveries,
@@ -336,7 +337,13 @@ impl Queue {
         self.list_held(|held| held)
     }
 
-    /// Only their numbers, which takes half the memory.
+    /// Those of the held ranges that have any of these numbers.
+    pub fn held_within(&self, ranges: &RangeSet) -> Vec<HeldRange> {
+        let held = self.held_with(self.deferred.within(ranges).into_iter(), 0);
+        held.filter(|it| ranges.within(it.first, it.first + it.count).next().is_some()).collect()
+    }
+
+    /// The numbers of all held messages, which take half the memory.
     pub fn held_numbers(&self) -> Vec<(u64, u64)> {
         self.list_held(|held| (held.first, held.first + held.count))
     }
@@ -350,9 +357,18 @@ impl Queue {
 
     /// The held ranges that reach the number `from`.
     fn held_from(&self, from: u64) -> impl Iterator<Item = HeldRange> + '_ {
+        self.held_with(self.deferred.iter().copied(), from)
+    }
+
+    /// The same with only some of the `deferred` messages.
+    fn held_with(
+        &self,
+        deferred: impl Iterator<Item = (DeferredKey, Deferred)>,
+        from: u64,
+    ) -> impl Iterator<Item = HeldRange> {
         let in_flight =
             self.flight.window.iter().map(|(sequence, slot)| self.held_in_flight(sequence, slot).into());
-        let deferred = self.deferred.iter().map(|&(key, Deferred { attempts, due, length })| HeldRange {
+        let deferred = deferred.map(|(key, Deferred { attempts, due, length })| HeldRange {
             first: key.sequence,
             count: 1,
             due,

@@ -228,6 +228,12 @@ impl Replicas {
         self.get(name).map(|topic| topic.runs.numbers()).unwrap_or_default()
     }
 
+    /// Those of them with these `numbers`. This looks at no others.
+    pub fn present_among(&self, name: &TopicKey, numbers: &RangeSet) -> RangeSet {
+        let Some(topic) = self.get(name) else { return RangeSet::default() };
+        numbers.difference(&numbers.iter().flat_map(|(first, end)| topic.runs.missing(first, end)).collect())
+    }
+
     /// A replica without its channels, to read messages from.
     pub fn messages(&self, name: &TopicKey) -> Option<RecoveredTopic> {
         let topic = self.get(name)?;
@@ -559,6 +565,8 @@ mod tests {
         assert!(replicas.packed.values().all(|bytes| bytes.len() < 50));
         assert_eq!(replicas.keys_after("", usize::MAX), keys);
         for key in &keys {
+            let some = RangeSet::from_iter([(0, 2), (3, 9)]);
+            assert_eq!(replicas.present_among(key, &some), replicas.present(key).intersection(&some));
             assert_eq!((replicas.present(key).count(), replicas.unfinished(key, 0, 5).count()), (4, 3));
         }
     }

@@ -254,12 +254,18 @@ impl Channel {
 
     /// What the channel is not done with, and which consumers have messages.
     pub(crate) fn holding(&self) -> Unfinished {
+        self.holding_within(&RangeSet::from_iter([(0, u64::MAX)]))
+    }
+
+    /// The same for these numbers. It may have others too.
+    pub(crate) fn holding_within(&self, ranges: &RangeSet) -> Unfinished {
         let state = self.state.lock();
         let queue = &state.queue;
         let tail = self.tail.lock();
-        let waiting = tail.waiting(queue.cursor.next..tail.mark());
+        let ahead = ranges.within(queue.cursor.next, tail.mark());
+        let waiting = ahead.flat_map(|(first, end)| tail.waiting(first..end)).collect();
         drop(tail);
-        let held = queue.held();
+        let held = queue.held_within(ranges);
         let since = if self.follows { RangeMap::default() } else { queue.since().clone() };
         let in_flight: Vec<_> = queue.flight.window.iter().map(|(at, slot)| (at, slot.client)).collect();
         let clients = state.waiters.all().to_vec();
@@ -273,7 +279,7 @@ impl Channel {
 
     /// The messages in `ranges` that the channel is not done with and that no consumer has.
     pub(crate) fn idle(&self, ranges: &RangeSet) -> RangeSet {
-        let holding = self.holding();
+        let holding = self.holding_within(ranges);
         let mut idle = holding.ranges(None, u64::MAX);
         holding.in_flight.keys().for_each(|&sequence| idle.remove(sequence, sequence + 1));
         idle.intersection(ranges)

@@ -170,6 +170,17 @@ impl<'a> ReplicaStore<'a> {
         replicas.contains(key).then(|| replicas.present(key))
     }
 
+    /// The same among some `numbers`.
+    pub fn present_among(&self, key: &TopicKey, numbers: &RangeSet) -> Option<RangeSet> {
+        let replicas = self.broker.replicas.lock();
+        replicas.contains(key).then(|| replicas.present_among(key, numbers))
+    }
+
+    /// Whether there is such a replica.
+    pub fn contains(&self, key: &TopicKey) -> bool {
+        self.broker.replicas.lock().contains(key)
+    }
+
     /// The numbers that a replica neither has nor knows to be finished; `None` if there is no such replica.
     pub fn lacking(&self, key: &TopicKey) -> Option<RangeSet> {
         let replicas = self.broker.replicas.lock();

@@ -107,7 +107,8 @@ impl History<'_> {
     /// The disk cannot be read.
     pub async fn skip(&self, channel: &Arc<Channel>, wanted: &Selector, dry: bool) -> io::Result<Picked> {
         let (ranges, next_ms) = self.select(wanted).await?;
-        let deferred = channel.holding().ranges(Some(MessageState::Deferred), self.topic.messages().end());
+        let deferred =
+            channel.holding_within(&ranges).ranges(Some(MessageState::Deferred), self.topic.messages().end());
         let deferred = deferred.intersection(&ranges).count();
         Ok(Picked { messages: channel.skip(ranges, dry), deferred, next_ms, ..Picked::default() })
     }
@@ -240,8 +241,9 @@ impl History<'_> {
         wanted: &Selector,
         (count, bytes): (usize, usize),
     ) -> io::Result<(Vec<Seen>, Option<u64>)> {
-        let holding = channel.map(|(channel, state)| (channel.holding(), state));
-        let (mut ranges, end) = (self.between(wanted).await, self.topic.messages().end());
+        let mut ranges = self.between(wanted).await;
+        let holding = channel.map(|(channel, state)| (channel.holding_within(&ranges), state));
+        let end = self.topic.messages().end();
         if let Some((holding, state)) = &holding {
             let all = std::mem::take(&mut ranges);
             let held = holding.ranges(*state, end);

@@ -44,7 +44,7 @@ impl Queue {
             *lost.entry(slot.client).or_default() += 1;
         }
 
-        self.deferred.retain(|key, _| key.sequence >= end);
+        self.deferred.retain(|key| key.sequence >= end);
         self.parked = self.parked.split_off(&end);
         self.release_keys(0, end);
         self.suspects.remove(0, end);

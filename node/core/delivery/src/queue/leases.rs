@@ -296,7 +296,7 @@ impl Queue {
         {
             note(first, first + count, attempts, can_move);
         }
-        for (key, deferred) in self.deferred.iter() {
+        for (key, deferred) in self.deferred.within(wanted) {
             note(key.sequence, key.sequence + 1, deferred.attempts, true);
         }
         for (&sequence, &attempts) in &self.parked {
@@ -314,7 +314,7 @@ impl Queue {
             self.flight.window.extract(first, end, |slot| slot.client == NOBODY);
         }
         self.requeued.take(ranges);
-        self.deferred.retain(|key, _| !ranges.contains(key.sequence));
+        self.deferred.take(ranges);
         self.parked.retain(|sequence, _| !ranges.contains(*sequence));
         self.redeliveries.finish(ranges);
         self.take_waiting(ranges, tail);

@@ -9,7 +9,7 @@ impl Queue {
     /// Those of `ranges` that wait for a time after `wall`: retries, and messages that were published for later. The parts of a paced
     /// replay are not among them.
     pub fn delayed(&self, ranges: &RangeSet, wall: u64, tail: &Tail) -> RangeSet {
-        let deferred = self.deferred.iter().filter(|(key, it)| it.due > 0 && ranges.contains(key.sequence));
+        let deferred = self.deferred.within(ranges).into_iter().filter(|(_, it)| it.due > 0);
         let mut delayed: RangeSet = deferred.map(|(key, _)| key.sequence..key.sequence + 1).collect();
         // A scheduled message keeps its time in a replay.
         for held in self.redeliveries.held().filter(|held| held.due > 0) {
@@ -22,18 +22,14 @@ impl Queue {
 
     /// Those of the [delayed](Self::delayed) messages that wait because a delivery has failed.
     pub fn retries_among(&self, delayed: &RangeSet) -> RangeSet {
-        let retries =
-            self.deferred.iter().filter(|(key, it)| it.attempts > 0 && delayed.contains(key.sequence));
+        let retries = self.deferred.within(delayed).into_iter().filter(|(_, it)| it.attempts > 0);
         retries.map(|(key, _)| key.sequence..key.sequence + 1).collect()
     }
 
     /// Have [delayed](Self::delayed) messages delivered now. `since` is a due time that has just passed.
     pub fn promote(&mut self, delayed: &RangeSet, since: u64, tail: &Tail) {
         let mut replayed = delayed.clone();
-        let deferred =
-            Vec::from_iter(self.deferred.iter().filter(|(key, _)| delayed.contains(key.sequence)).copied());
-        self.deferred.retain(|key, _| !delayed.contains(key.sequence));
-        for (key, message) in deferred {
+        for (key, message) in self.deferred.take(delayed) {
             replayed.remove(key.sequence, key.sequence + 1);
             // Without a time of its own, the journal and the replicas would go by the one that it was published for.
             if message.attempts == 0 {

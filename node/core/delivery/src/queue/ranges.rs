@@ -26,7 +26,7 @@ impl Queue {
     /// Finish all messages in `ranges` that have reached the channel: in flight, requeued, deferred, awaiting redelivery, or waiting for
     /// their first delivery. With a `cause`, make dead letters of them. Return how many messages each client had in flight.
     ///
-    /// Costs as much as the channel holds, not as much as the ranges are long.
+    /// Costs no more than the channel holds, however long the ranges are.
     pub fn finish_ranges(
         &mut self,
         ranges: &RangeSet,
@@ -50,10 +50,8 @@ impl Queue {
             }
         }
         self.remove_requeued(ranges, cause);
-        let deferred = self.deferred.iter().map(|(key, _)| key).filter(|key| ranges.contains(key.sequence));
-        for key in deferred.copied().collect::<Vec<_>>() {
-            let attempts = self.deferred.remove(&key).map_or(0, |deferred| deferred.attempts);
-            self.complete_range(key.sequence, key.sequence + 1, attempts, cause);
+        for (key, deferred) in self.deferred.take(ranges) {
+            self.complete_range(key.sequence, key.sequence + 1, deferred.attempts, cause);
         }
         for sequence in Vec::from_iter(self.parked.keys().copied().filter(|it| ranges.contains(*it))) {
             let attempts = self.parked.remove(&sequence).unwrap_or(0);
@@ -160,7 +158,7 @@ impl Queue {
         ranges: &RangeSet,
         tail: &Tail,
     ) -> impl Iterator<Item = Range<u64>> {
-        let held = self.held().into_iter();
+        let held = self.held_within(ranges).into_iter();
         let held = held.flat_map(|held| ranges.within(held.first, held.first + held.count));
         let waiting = ranges.within(self.cursor.next, tail.mark());
         let waiting = waiting.flat_map(|(first, end)| tail.waiting(first..end));

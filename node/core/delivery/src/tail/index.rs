@@ -85,7 +85,8 @@ impl Tail {
     /// in memory.
     pub fn waiting(&self, numbers: Range<u64>) -> Vec<Range<u64>> {
         let runs = self.runs.between(numbers.start, numbers.end).filter(|run| run.due == 0);
-        let records = self.shown_records.iter().filter(|record| self.runs.is_empty() && record.due == 0);
+        let in_memory = self.shown_records.iter().take_while(|_| self.runs.is_empty());
+        let records = in_memory.filter(|record| record.due == 0);
         let spans = runs.map(|run| run.span).chain(records.map(|record| record.span));
         spans.map(|span| overlap(span, &numbers)).filter(|part| !part.is_empty()).collect()
     }

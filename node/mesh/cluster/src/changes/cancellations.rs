@@ -36,7 +36,7 @@ impl Cancelled {
         let key = match self.owner == core.id() {
             true => core.broker.topic(self.topic.as_str()).map(|it| it.key().clone()),
             false => TopicKey::replica(self.owner.bits(), &self.topic)
-                .filter(|it| core.broker.replicas().present(it).is_some()),
+                .filter(|it| core.broker.replicas().contains(it)),
         };
         if let Some(key) = key {
             let numbers = self.ranges.iter().copied().collect();

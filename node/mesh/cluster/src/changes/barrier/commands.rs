@@ -359,7 +359,7 @@ impl Command {
         let view = core.view();
         let has_copy = |it: &Member| {
             TopicKey::replica(it.peer.id.bits(), &name.topic)
-                .is_some_and(|key| core.broker.replicas().present(&key).is_some())
+                .is_some_and(|key| core.broker.replicas().contains(&key))
         };
         // Without its facts, nobody knows what a member had.
         let may_have_topic =
