@@ -47,3 +47,61 @@ fn asking_again_and_again_where_history_begins_does_not_read_the_journal_again()
     ask("1s");
     assert!(ask("2s") < 50_000, "all are old, and were read before");
 }
+
+#[test]
+fn a_reader_with_small_pages_reads_a_topic_about_twice() {
+    const COUNT: usize = 8_000;
+    const SIZE: usize = 200;
+    let mut node = Node::start();
+    let bodies = Vec::from_iter((0..COUNT).map(|number| format!("{number:0SIZE$}")));
+    bodies.chunks(500).for_each(|bodies| node.client().publish_all("t", bodies));
+    node.restart();
+
+    let (before, mut position, mut got) = (bytes_read(&node), "first".to_owned(), Vec::new());
+    while got.len() < COUNT {
+        let page = node.http().post(&format!("/read?topic=t&from={position}&n=50"), "").json();
+        page["position"].as_str().unwrap().clone_into(&mut position);
+        let messages = page["messages"].as_array().unwrap();
+        assert!(!messages.is_empty(), "{page}");
+        got.extend(messages.iter().map(|it| it["body"].as_str().unwrap().to_owned()));
+    }
+    assert!(got == bodies);
+    let read = bytes_read(&node) - before;
+    assert!(read < 6 * COUNT * SIZE, "{read} bytes were read");
+}
+
+#[test]
+fn the_error_of_one_dead_letter_is_found_without_reading_all_others() {
+    const COUNT: usize = 400;
+    let mut node = Node::start();
+    node.http().post_ok("/declare?topic=t&channel=c", "");
+    let fail = |node: &Node, count: usize| {
+        node.client().publish_all("t", &vec!["x"; count]);
+        Vec::from_iter((0..count).map(|_| {
+            let message = &node.http().post("/pull?topic=t&channel=c&wait=10s", "").json()["messages"][0];
+            let [id, receipt] = ["id", "receipt"].map(|it| message[it].as_str().unwrap());
+            let error = format!("{id}{}", ".".repeat(1_500));
+            node.http()
+                .post_ok(&format!("/nack?topic=t&channel=c&receipt={receipt}&dead=true&error={error}"), "");
+            id.to_owned()
+        }))
+    };
+    let has_error = |node: &Node, id: &str| {
+        let page = node.http().get(&format!("/messages?topic=t&channel=c.dead&id={id}")).json();
+        page["messages"][0]["error"].as_str().is_some_and(|it| it.starts_with(id))
+    };
+    let ids = fail(&node, COUNT);
+    wait::until("all errors are stored", || {
+        node.topic_stats("bruit.errors").is_some_and(|it| it["message_count"] == COUNT)
+    });
+    node.restart();
+
+    wait::until("the first has its error", || has_error(&node, &ids[0]));
+    let before = bytes_read(&node);
+    assert!(ids.iter().step_by(COUNT / 10).all(|id| has_error(&node, id)));
+    let read = bytes_read(&node) - before;
+    assert!(read < 3 * COUNT * 1_500, "{read} bytes were read");
+
+    let later = fail(&node, 1);
+    wait::until("a later one has its error too", || has_error(&node, &later[0]));
+}

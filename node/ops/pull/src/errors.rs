@@ -7,14 +7,16 @@
 //! The name is not reserved, since a user may have such a topic. The node claims it only for entries of its own.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     io,
+    ops::Range,
     sync::Arc,
     time::Duration,
 };
 
 use bruit_broker::{Broker, Topic};
-use bruit_journal::admission::Refused;
+use bruit_journal::{admission::Refused, ranges::RangeSet};
 use bruit_policy::ERRORS;
 use bruit_wire::{MessageId, TopicName, nsq::MessageView};
 use parking_lot::Mutex;
@@ -43,6 +45,17 @@ pub struct Failure {
     pub error: String,
 }
 
+/// Where the entries of one log of errors are, so that looking for a few does not read all.
+#[derive(Default)]
+struct Index {
+    /// The number of each message's latest entry, by its [`fingerprint`].
+    entries: BTreeMap<u64, u64>,
+    /// The number from which on none has been looked at.
+    next: u64,
+    /// How many entries there were when those of deleted ones were last dropped.
+    pruned_at: usize,
+}
+
 pub struct ErrorLog {
     broker: Arc<Broker>,
     unwritten: Mutex<VecDeque<Vec<u8>>>,
@@ -51,6 +64,8 @@ pub struct ErrorLog {
     recorded: Notify,
     /// The oldest first.
     retries: Mutex<BTreeMap<Queue, VecDeque<Failure>>>,
+    /// For this node's log and those that it serves, by the topic's number.
+    indexes: tokio::sync::Mutex<BTreeMap<u64, Index>>,
 }
 
 impl ErrorLog {
@@ -61,6 +76,7 @@ impl ErrorLog {
             writing: Mutex::default(),
             recorded: Notify::new(),
             retries: Mutex::default(),
+            indexes: tokio::sync::Mutex::default(),
         })
     }
 
@@ -163,35 +179,97 @@ impl ErrorLog {
         topic.publish_events(entries).await
     }
 
-    /// Call `visit` with the failures in a channel that this node has recorded, or serves for an absent one. The latest may
-    /// come twice.
+    /// Call `visit` with the failures in a channel that this node has recorded, or serves for an absent one: with all, or with the
+    /// latest of the messages that have these `ids`. The very latest may come twice.
     ///
     /// # Errors
     /// The disk cannot be read.
-    pub async fn read(&self, queue: &Queue, mut visit: impl FnMut(Failure)) -> io::Result<()> {
+    pub async fn read(
+        &self,
+        queue: &Queue,
+        ids: Option<&BTreeSet<&str>>,
+        mut visit: impl FnMut(Failure),
+    ) -> io::Result<()> {
         // Names need no escaping, so other channels' entries are skipped without being parsed.
-        let start = format!(r#"{{"topic":"{}","channel":"{}","#, queue.topic, queue.channel);
-        let parse =
-            |entry: &[u8]| entry.starts_with(start.as_bytes()).then(|| serde_json::from_slice(entry).ok())?;
+        let start = format!(r#"{{"topic":"{}","channel":"{}","message":""#, queue.topic, queue.channel);
+        let parse = |entry: &[u8]| {
+            let id = str::from_utf8(subject(entry)?.strip_prefix(start.as_bytes())?).ok()?;
+            ids.is_none_or(|ids| ids.contains(id)).then(|| serde_json::from_slice(entry).ok())?
+        };
 
         // Entries move from one place to the next in this order, so none slips through.
         let mut latest = Vec::from_iter(self.unwritten.lock().iter().filter_map(|entry| parse(entry)));
         latest.extend(self.writing.lock().iter().filter_map(|entry| parse(entry)));
-        for topic in self.broker.topics_named(ERRORS) {
-            let mut next = 0;
-            loop {
-                let page = topic.messages().browse(next, PAGE.0, PAGE.1).await?;
-                if page.messages.is_empty() {
-                    break;
-                }
-                let messages = page.messages.iter().filter_map(|(_, frame)| MessageView::parse_frame(frame));
-                messages.filter_map(|message| parse(message.body)).for_each(&mut visit);
-                next = page.next;
+        let logs = self.broker.topics_named(ERRORS);
+        for log in &logs {
+            let mut visit = |_, entry: &[u8]| parse(entry).into_iter().for_each(&mut visit);
+            let Some(ids) = ids else {
+                scan(log, 0..u64::MAX, &mut visit).await?;
+                continue;
+            };
+
+            let mut indexes = self.indexes.lock().await;
+            indexes.retain(|number, _| logs.iter().any(|it| it.number() == *number));
+            let index = indexes.entry(log.number()).or_default();
+            index.catch_up(log).await?;
+            let numbers = ids
+                .iter()
+                .filter_map(|id| index.entries.get(&fingerprint(format!("{start}{id}").as_bytes())));
+            let numbers = RangeSet::from_iter(numbers.map(|it| (*it, it + 1)));
+            drop(indexes);
+            for numbers in numbers.ranges() {
+                scan(log, numbers, &mut visit).await?;
             }
         }
         latest.into_iter().for_each(visit);
         Ok(())
     }
+}
+
+impl Index {
+    async fn catch_up(&mut self, log: &Topic) -> io::Result<()> {
+        let Self { entries, next, pruned_at } = self;
+        let unseen = *next..log.messages().end();
+        scan(log, unseen.clone(), |number, entry| {
+            entries.extend(subject(entry).map(|it| (fingerprint(it), number)))
+        })
+        .await?;
+        *next = unseen.end;
+
+        if entries.len() > 2 * *pruned_at {
+            let stored = log.positions().stored(u64::MAX);
+            entries.retain(|_, number| stored.contains(*number));
+            *pruned_at = entries.len();
+        }
+        Ok(())
+    }
+}
+
+/// The beginning of an entry, up to the end of its message's id.
+fn subject(entry: &[u8]) -> Option<&[u8]> {
+    const BEHIND: &[u8] = br#"","at_ms":"#;
+    entry.get(..entry.windows(BEHIND.len()).position(|it| it == BEHIND)?)
+}
+
+/// Of two subjects with the same one, the earlier loses its text.
+fn fingerprint(subject: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(subject)
+}
+
+/// Call `visit` with the number and body of each entry that has one of these `numbers`.
+async fn scan(log: &Topic, mut numbers: Range<u64>, mut visit: impl FnMut(u64, &[u8])) -> io::Result<()> {
+    while !numbers.is_empty() {
+        let count = usize::try_from(numbers.end - numbers.start).map_or(PAGE.0, |it| it.min(PAGE.0));
+        let page = log.messages().browse(numbers.start, count, PAGE.1).await?;
+        if page.messages.is_empty() {
+            break;
+        }
+        for (number, frame) in page.messages.iter().filter(|(number, _)| numbers.contains(number)) {
+            MessageView::parse_frame(frame).into_iter().for_each(|message| visit(*number, message.body));
+        }
+        numbers.start = page.next;
+    }
+    Ok(())
 }
 
 /// Whether the topic's messages are the node's own, judged by the latest. `None` if it has none.

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use bruit_delivery::tail::Lookup;
-use bruit_journal::{LEFT_OUT, Run, Span};
+use bruit_journal::{LEFT_OUT, Run, Span, store::ReadBack};
 use bruit_wire::nsq;
 use bytes::Bytes;
 
@@ -63,7 +63,7 @@ impl Messages<'_> {
                     continue;
                 }
                 Lookup::Cold(run) => match self
-                    .read_runs(&self.with_neighbours(run, count - browsed.messages.len(), bytes - size))
+                    .read_from(run, browsed.next, count - browsed.messages.len(), bytes - size)
                     .await
                 {
                     // The cleaner has moved the messages meanwhile.
@@ -98,6 +98,29 @@ impl Messages<'_> {
         Ok(browsed)
     }
 
+    /// Read about `count` messages from the number `from` on, or `bytes`, beginning in this run.
+    async fn read_from(
+        &self,
+        run: Run,
+        from: u64,
+        count: usize,
+        bytes: usize,
+    ) -> io::Result<Vec<(Span, Bytes)>> {
+        let each = u64::from(run.len).div_ceil(run.span.count.max(1).into());
+        let wanted = each.saturating_mul(count as u64).min(bytes as u64);
+        let Some(part) = u32::try_from(wanted).ok().filter(|it| run.span.count > 1 && *it < run.len) else {
+            return self.read_runs(&self.with_neighbours(run, count, bytes)).await;
+        };
+
+        // A reader that takes a run in pages reads it whole only for the first.
+        let (store, key, first) = (self.topic.store(), self.topic.key(), from.max(run.span.first));
+        let records = store.read_part(key, &run, first, part).await;
+        match records.filter(|all| all.last().is_some_and(|last| last.span.end() > first)) {
+            Some(records) => Ok(with_damaged(records, &[])),
+            None => Ok(with_damaged(store.read_and_map(key, &run).await?, &[run])),
+        }
+    }
+
     /// The runs to read in one go, for up to `count` messages and `bytes`. Scheduled messages are a run each.
     fn with_neighbours(&self, run: Run, count: usize, bytes: usize) -> Vec<Run> {
         let mut runs = vec![run];
@@ -118,14 +141,8 @@ impl Messages<'_> {
         self.read_runs(std::slice::from_ref(run)).await
     }
 
-    /// Damaged messages at the end come without frames, so that a reader gets past them.
     async fn read_runs(&self, runs: &[Run]) -> io::Result<Vec<(Span, Bytes)>> {
-        let records = self.topic.store().read_runs(self.topic.key(), runs).await?;
-        let mut found = Vec::from_iter(records.into_iter().map(|record| (record.span, record.frames)));
-        let reached = found.last().map_or(0, |(span, _)| span.end());
-        let damaged = runs.iter().filter(|run| run.span.end() > reached);
-        found.extend(damaged.map(|run| (run.part(reached, u64::MAX).span, Bytes::new())));
-        Ok(found)
+        Ok(with_damaged(self.topic.store().read_runs(self.topic.key(), runs).await?, runs))
     }
 
     /// When the message `sequence`, or one shortly before it, was published, in milliseconds since 1970. `None` if it is
@@ -168,6 +185,15 @@ impl Boundaries<'_> {
         let end = self.topic.positions().sequence_at(time_ms).await;
         self.topic.empty_channel_as_of(channel, end, time_ms);
     }
+}
+
+/// What was read of some `runs`. Damaged messages at their end come without frames, so that a reader gets past them.
+fn with_damaged(records: Vec<ReadBack>, runs: &[Run]) -> Vec<(Span, Bytes)> {
+    let mut found = Vec::from_iter(records.into_iter().map(|record| (record.span, record.frames)));
+    let reached = found.last().map_or(0, |(span, _)| span.end());
+    let damaged = runs.iter().filter(|run| run.span.end() > reached);
+    found.extend(damaged.map(|run| (run.part(reached, u64::MAX).span, Bytes::new())));
+    found
 }
 
 /// The single frames in `frames`.

@@ -127,13 +127,9 @@ impl Queues {
         vanished.extend(others.iter().flat_map(|node| node.value.vanished.iter().cloned()));
         let mut texts = Vec::from_iter(others.into_iter().flat_map(|node| node.value.texts));
 
-        let wanted = BTreeSet::from_iter(ids);
-        let keep = |failure: Failure| {
-            if wanted.contains(&failure.message) {
-                texts.push((failure.message, (failure.at_ms, failure.error)));
-            }
-        };
-        if let Err(error) = self.node.pulls.errors.read(source, keep).await {
+        let wanted = BTreeSet::from_iter(ids.iter().map(String::as_str));
+        let keep = |failure: Failure| texts.push((failure.message, (failure.at_ms, failure.error)));
+        if let Err(error) = self.node.pulls.errors.read(source, Some(&wanted), keep).await {
             tracing::debug!("cannot read the errors of {source}: {error}");
         }
         texts.sort_by_key(|(_, (at_ms, _))| *at_ms);
@@ -172,10 +168,8 @@ pub async fn part(node: &NodeParts, dead: &Queue, ids: Option<&str>) -> Result<P
     let wanted = ids.map(|ids| BTreeSet::from_iter(ids.split(',')));
     let (mut kept, mut bytes) = (VecDeque::<Failure>::new(), 0);
     let keep = |mut failure: Failure| {
-        match &wanted {
-            Some(wanted) if !wanted.contains(failure.message.as_str()) => return,
-            Some(_) => {}
-            None => failure.error = headline(&failure.error),
+        if wanted.is_none() {
+            failure.error = headline(&failure.error);
         }
         bytes += failure.error.len();
         kept.push_back(failure);
@@ -184,7 +178,7 @@ pub async fn part(node: &NodeParts, dead: &Queue, ids: Option<&str>) -> Result<P
             bytes -= kept.pop_front().map_or(0, |oldest| oldest.error.len());
         }
     };
-    let read = node.pulls.errors.read(&source, keep).await;
+    let read = node.pulls.errors.read(&source, wanted.as_ref(), keep).await;
     read.map_err(|error| MessagesError::Unreadable("errors", error))?;
     kept.make_contiguous().sort_by_key(|failure| failure.at_ms);
     let mut part = Part {
