@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import unittest
 from typing import TextIO
@@ -95,6 +96,19 @@ class Publishing(Case):
             publisher.send_signal(number)
             self.assertEqual(publisher.wait(TIMEOUT), code)
             self.assertIn("2 is the first that was not acknowledged: go on with --skip 1", publisher.log())
+
+    def test_scheduled_lines_go_in_batches_up_to_the_one_that_is_refused(self) -> None:
+        node = self.node("--max-msg-size=100", "--max-body-size=20000").serving()
+        node.create("t", "c")
+        lines = [b"\xff%d" % number if number % 7 == 0 else b'"%d"' % number for number in range(1500)]
+        (self.dir / "lines").write_bytes(b"\n".join([*lines, b"x" * 101, b"behind"]))
+
+        said = self.call(BRUIT, "pub", "t", f"--node={node.http}", "--file=lines", "--delay=1h", "-H", "kind: reminder", code=1)
+        self.assertIn("1501 is the first that was not acknowledged", said)
+        ids = re.findall("^[0-9a-f]{16}$", said, re.MULTILINE)
+        self.assertEqual((len(set(ids)), sorted(ids), node.channel("t")["deferred_count"]), (1500, ids, 1500))
+        first, second = node.get("/messages?topic=t&channel=c&n=2")["messages"]
+        self.assertEqual((first["body_base64"], second["body"], second["headers"]["kind"]), ("/zA=", '"1"', "reminder"))
 
     def test_each_of_several_nodes_gets_every_line_once(self) -> None:
         first, second = self.lasting_node("first"), self.lasting_node("second")

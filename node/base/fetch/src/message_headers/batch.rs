@@ -1,16 +1,17 @@
 //! How several messages travel with their headers: as the JSON body of `/publish/batch`. Pure.
 
-use std::{collections::BTreeMap, fmt};
+use std::{borrow::Cow, collections::BTreeMap, fmt};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bruit_wire::nsq::{Content, HeaderBlock};
 use serde::{
-    Deserialize, Deserializer,
+    Deserialize, Deserializer, Serialize,
     de::{Error as _, SeqAccess, Visitor},
 };
 use serde_json::value::RawValue;
 
-const MESSAGES_MAX: usize = 1000;
+/// Most messages that a node takes in one request.
+pub const MESSAGES_MAX: usize = 1000;
 /// Most bytes of JSON for one message's headers. It is enough for the largest block, with every byte escaped.
 const HEADERS_JSON_MAX: usize = 128 << 10;
 
@@ -19,6 +20,22 @@ pub struct Entry {
     pub body: Vec<u8>,
     /// As the parameters of `/publish`.
     pub delay: Option<String>,
+    pub at: Option<String>,
+}
+
+/// A message as a client writes it.
+#[derive(Default, Serialize)]
+pub struct Outgoing<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    body: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    body_base64: Option<String>,
+    pub headers: BTreeMap<&'a str, Cow<'a, str>>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    headers_base64: BTreeMap<&'a str, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
 }
 
@@ -131,6 +148,31 @@ impl Entry {
     pub fn content(&self) -> Content<'_> {
         Content { headers: self.headers.headers(), body: &self.body }
     }
+}
+
+impl<'a> Outgoing<'a> {
+    pub fn new(headers: impl Iterator<Item = (&'a str, &'a [u8])>, body: &'a [u8]) -> Self {
+        let mut entry = Self { body: as_text(body), ..Self::default() };
+        entry.body_base64 = entry.body.is_none().then(|| BASE64_STANDARD.encode(body));
+        for (name, value) in headers {
+            if let Some(text) = as_text(value) {
+                entry.headers.insert(name, text.into());
+            } else {
+                entry.headers_base64.insert(name, BASE64_STANDARD.encode(value));
+            }
+        }
+        entry
+    }
+}
+
+/// The bytes as text, unless JSON's escapes would make that longer than base64.
+fn as_text(bytes: &[u8]) -> Option<&str> {
+    let escape = |byte: &u8| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
+        _ if *byte < b' ' => 5,
+        _ => 0,
+    };
+    str::from_utf8(bytes).ok().filter(|_| bytes.iter().map(escape).sum::<usize>() <= bytes.len() / 3)
 }
 
 #[cfg(test)]
