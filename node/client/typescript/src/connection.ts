@@ -52,6 +52,8 @@ interface CallOptions extends Partial<Pick<Request, 'method' | 'headers' | 'body
 /** The part of a call's time that one node gets. A silent one must leave time for another. */
 const NODE_SHARE = 0.4
 const DISCOVER_TIMEOUT = 3000
+/** By how many ms a timer may come early. */
+const TIMER_SLACK = 5
 const UNTRUSTED = /CERT|UNABLE_TO_VERIFY|^ERR_SSL|^EPROTO$/
 
 export class Connection {
@@ -96,7 +98,8 @@ export class Connection {
         return result as T
       } catch (error) {
         if (error instanceof BruitError) throw error
-        failures.set(node.url, error)
+        // An attempt that the deadline has cut short says less than the one before it.
+        if (!failures.has(node.url) || performance.now() < deadline - TIMER_SLACK) failures.set(node.url, error)
       }
       const errors = [...failures.values()]
       const isTokenRefused = errors.some((it) => it instanceof TokenRefusal)
