@@ -416,6 +416,7 @@ impl Broker {
         let policies =
             self.put_in_force(if private.is_empty() { policies } else { policies.with_topics(own) });
         drop(private);
+        self.outlast_creations();
         self.follow(&policies, self.topics().chain(self.failovers().topics()));
     }
 
@@ -433,6 +434,7 @@ impl Broker {
         let policies =
             self.put_in_force(if own.is_empty() { policies } else { policies.with_topics(own.into_iter()) });
         drop(private);
+        self.outlast_creations();
         self.follow(&policies, topics.flat_map(|name| self.topics_named(name)));
     }
 
@@ -443,6 +445,11 @@ impl Broker {
         let before = std::mem::replace(&mut *self.shared.policies.lock(), Arc::clone(&policies));
         self.shared.quotas.follow(&before, &policies);
         policies
+    }
+
+    /// A topic that is being made may have read the former policies, and cannot be found yet.
+    fn outlast_creations(&self) {
+        drop(self.floors.lock());
     }
 
     fn follow(&self, policies: &Policies, concerned: impl Iterator<Item = Arc<Topic>>) {
