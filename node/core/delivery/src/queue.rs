@@ -339,7 +339,7 @@ impl Queue {
 
     /// Those of the held ranges that have any of these numbers.
     pub fn held_within(&self, ranges: &RangeSet) -> Vec<HeldRange> {
-        let held = self.held_with(self.deferred.within(ranges).into_iter(), 0);
+        let held = self.held_with(self.deferred.within(ranges), 0);
         held.filter(|it| ranges.within(it.first, it.first + it.count).next().is_some()).collect()
     }
 

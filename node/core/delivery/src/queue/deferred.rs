@@ -34,10 +34,16 @@ impl DeferredMessages {
     }
 
     /// Those with these numbers, in the order in which they are due.
-    pub(super) fn within(&self, ranges: &RangeSet) -> Vec<(DeferredKey, Deferred)> {
-        if ranges.count().saturating_mul(LOOKUP) >= self.len() as u64 {
-            return self.iter().filter(|(key, _)| ranges.contains(key.sequence)).copied().collect();
-        }
+    pub(super) fn within(&self, ranges: &RangeSet) -> impl Iterator<Item = (DeferredKey, Deferred)> {
+        // Many are not copied first: they may be millions.
+        let are_many = ranges.count().saturating_mul(LOOKUP) >= self.len() as u64;
+        let walked =
+            self.iter().take_while(move |_| are_many).filter(|(key, _)| ranges.contains(key.sequence));
+        let looked_up = if are_many || ranges.is_empty() { Vec::new() } else { self.look_up(ranges) };
+        walked.copied().chain(looked_up)
+    }
+
+    fn look_up(&self, ranges: &RangeSet) -> Vec<(DeferredKey, Deferred)> {
         let by_number = self.by_number.get_or_init(|| {
             let mut times = Vec::from_iter(self.iter().map(|(key, _)| (key.sequence, key.at)));
             times.sort_unstable();
@@ -56,7 +62,7 @@ impl DeferredMessages {
 
     /// Remove and return [those](Self::within).
     pub(super) fn take(&mut self, ranges: &RangeSet) -> Vec<(DeferredKey, Deferred)> {
-        let taken = self.within(ranges);
+        let taken = Vec::from_iter(self.within(ranges));
         if taken.len() as u64 * LOOKUP > self.len() as u64 {
             self.retain(|key| !ranges.contains(key.sequence));
         } else {
@@ -141,10 +147,10 @@ mod tests {
     fn only_a_question_for_a_few_of_many_costs_memory() {
         let mut all = DeferredMessages::default();
         (0..100).for_each(|sequence| all.insert(DeferredKey { at: 0, sequence }, MESSAGE));
-        let has_index = [u64::MAX, 1].map(|end| {
-            all.within(&RangeSet::from_iter([(0, end)]));
+        let has_index = [u64::MAX, 0, 1].map(|end| {
+            assert_eq!(all.within(&RangeSet::from_iter([(0, end)])).count() as u64, end.min(100));
             all.by_number.get().is_some()
         });
-        assert_eq!(has_index, [false, true]);
+        assert_eq!(has_index, [false, false, true]);
     }
 }

@@ -9,7 +9,7 @@ impl Queue {
     /// Those of `ranges` that wait for a time after `wall`: retries, and messages that were published for later. The parts of a paced
     /// replay are not among them.
     pub fn delayed(&self, ranges: &RangeSet, wall: u64, tail: &Tail) -> RangeSet {
-        let deferred = self.deferred.within(ranges).into_iter().filter(|(_, it)| it.due > 0);
+        let deferred = self.deferred.within(ranges).filter(|(_, it)| it.due > 0);
         let mut delayed: RangeSet = deferred.map(|(key, _)| key.sequence..key.sequence + 1).collect();
         // A scheduled message keeps its time in a replay.
         for held in self.redeliveries.held().filter(|held| held.due > 0) {
@@ -22,7 +22,7 @@ impl Queue {
 
     /// Those of the [delayed](Self::delayed) messages that wait because a delivery has failed.
     pub fn retries_among(&self, delayed: &RangeSet) -> RangeSet {
-        let retries = self.deferred.within(delayed).into_iter().filter(|(_, it)| it.attempts > 0);
+        let retries = self.deferred.within(delayed).filter(|(_, it)| it.attempts > 0);
         retries.map(|(key, _)| key.sequence..key.sequence + 1).collect()
     }
 
