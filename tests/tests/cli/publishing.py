@@ -109,6 +109,7 @@ class Publishing(Case):
         self.assertEqual((len(set(ids)), sorted(ids), node.channel("t")["deferred_count"]), (1500, ids, 1500))
         first, second = node.get("/messages?topic=t&channel=c&n=2")["messages"]
         self.assertEqual((first["body_base64"], second["body"], second["headers"]["kind"]), ("/zA=", '"1"', "reminder"))
+        self.assertEqual(first["timestamp"], second["timestamp"], "they have come in one request")
 
     def test_each_of_several_nodes_gets_every_line_once(self) -> None:
         first, second = self.lasting_node("first"), self.lasting_node("second")
