@@ -14,6 +14,7 @@
 //! | `node/mesh/cluster/src/changes/deletion_news.rs` | It sends deletions this way while it remembers a member of 0.2.0 |
 //! | `node/mesh/homes/src/messages.rs`, `Backlogs` | It asks this while it lacks a peer's status |
 //! | `node/mesh/replication/control/src/inbound.rs`, `Offer::owners` | It offers several owners on one stream to such a peer |
+//! | `wire/src/replication.rs`, `Frame::Audit` and `rechecks` | It asks for whole lists of messages, and sends no others |
 //! | `node/mesh/relay/src/resume/messages.rs` | It may open a link without `listening` |
 //! | `node/api/rest`, `only` in the responses of `/messages` | Its commands fail without it |
 //! | `node/ops/watch/src/watch/tiles.rs`, `lacks_nodes` | Its wall may stay open through an upgrade, and reads this |

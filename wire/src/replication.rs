@@ -15,7 +15,7 @@
 //! 6         room       bytes u64: how much more history the replica has room for
 //! 7         audit      the server asks which history the replica retains
 //! 8         open for   generation u64 | owner u64: the server sends the messages of this absent owner, and no others
-//! 9         welcome    flags u8: 1 the replica's disk is too full for more messages
+//! 9         welcome    flags u8: 1 the replica's disk is too full for more messages, 2 it knows `recheck`
 //! 10        decline    the replica takes this owner's messages from another server, or serves them itself
 //! 11        ask        a topic's key: the next audit is to list its messages
 //! 12        listed     the records before this frame answer the asks
@@ -23,6 +23,8 @@
 //! 14        leaving    this end retires and no node takes its place: the other is to read the backlog back
 //! 15        intact     this end has done that, and lacks nothing
 //! 16        stopping   the replica has been told to stop; the server repeats it once it no longer counts on the replica
+//! 17        recheck    an audit that builds on the last one: its asks still stand, and only what has changed is listed
+//! 18        unlist     a topic's key: the server withdraws its ask, or the replica takes it off the list that it is sending
 //! ```
 //!
 //! A replica that retains history sends `room` before its first mark. It answers `audit` with index records, which list
@@ -63,6 +65,8 @@ pub enum Frame {
     Welcome {
         /// Whether it has no room for more messages. It still takes everything else.
         is_full: bool,
+        /// Whether it knows [`Self::Recheck`].
+        rechecks: bool,
     },
     /// The replica does not take the owner's messages from this server.
     Decline,
@@ -95,6 +99,10 @@ pub enum Frame {
     Room(u64),
     /// The server asks which history the replica retains.
     Audit,
+    /// The same, as changes to the answer to the last recheck, whose asks still stand.
+    Recheck,
+    /// The topic with this key is no longer asked for, or no longer listed.
+    Unlist(String),
     /// Something that newer nodes send; skip it.
     Later,
 }
@@ -123,7 +131,9 @@ impl Frame {
             Self::Room(bytes) => (6, bytes.to_le_bytes().to_vec(), 0),
             Self::Audit => (7, Vec::new(), 0),
             Self::OpenFor { generation, owner } => (8, words(&[*generation, *owner]), 0),
-            Self::Welcome { is_full } => (9, vec![u8::from(*is_full)], 0),
+            Self::Welcome { is_full, rechecks } => {
+                (9, vec![u8::from(*is_full) | (u8::from(*rechecks) << 1)], 0)
+            }
             Self::Decline => (10, Vec::new(), 0),
             Self::Ask(key) => (11, key.clone().into_bytes(), 0),
             Self::Listed => (12, Vec::new(), 0),
@@ -131,6 +141,8 @@ impl Frame {
             Self::Leaving => (14, Vec::new(), 0),
             Self::Intact => (15, Vec::new(), 0),
             Self::Stopping => (16, Vec::new(), 0),
+            Self::Recheck => (17, Vec::new(), 0),
+            Self::Unlist(key) => (18, key.clone().into_bytes(), 0),
             Self::Later => return,
         };
         out.push(kind);
@@ -172,7 +184,7 @@ impl Frame {
                 [generation, owner, ..] => Self::OpenFor { generation, owner },
                 _ => return Err(InvalidReplicationFrame),
             },
-            9 => Self::Welcome { is_full: has_flag(content) },
+            9 => Self::Welcome { is_full: has_flag(content, 1), rechecks: has_flag(content, 2) },
             10 => Self::Decline,
             11 => Self::Ask(String::from_utf8_lossy(content).into_owned()),
             12 => Self::Listed,
@@ -180,6 +192,8 @@ impl Frame {
             14 => Self::Leaving,
             15 => Self::Intact,
             16 => Self::Stopping,
+            17 => Self::Recheck,
+            18 => Self::Unlist(String::from_utf8_lossy(content).into_owned()),
             _ => Self::Later,
         };
         Ok(Some((frame, HEAD + len as usize)))
@@ -200,8 +214,8 @@ fn numbers(words: &[u8]) -> Vec<u64> {
     words.as_chunks().0.iter().take(OWNERS_MAX).map(|word| u64::from_le_bytes(*word)).collect()
 }
 
-fn has_flag(flags: &[u8]) -> bool {
-    flags.first().is_some_and(|flags| flags & 1 != 0)
+fn has_flag(flags: &[u8], flag: u8) -> bool {
+    flags.first().is_some_and(|flags| flags & flag != 0)
 }
 
 #[cfg(test)]
@@ -216,7 +230,7 @@ mod tests {
 
     #[test]
     fn golden_frames() {
-        let golden: [(Frame, &[u8]); 17] = [
+        let golden: [(Frame, &[u8]); 20] = [
             (
                 Frame::Open { generation: 2, owners: vec![1, 3] },
                 b"\x01\x1a\0\0\0\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x01",
@@ -230,7 +244,10 @@ mod tests {
                 Frame::OpenFor { generation: 2, owner: 3 },
                 b"\x08\x10\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0",
             ),
-            (Frame::Welcome { is_full: true }, b"\x09\x01\0\0\0\x01"),
+            (Frame::Welcome { is_full: true, rechecks: false }, b"\x09\x01\0\0\0\x01"),
+            (Frame::Welcome { is_full: false, rechecks: true }, b"\x09\x01\0\0\0\x02"),
+            (Frame::Recheck, b"\x11\0\0\0\0"),
+            (Frame::Unlist("t".to_owned()), b"\x12\x01\0\0\0t"),
             (Frame::Decline, b"\x0a\0\0\0\0"),
             (Frame::Ask("t".to_owned()), b"\x0b\x01\0\0\0t"),
             (Frame::Listed, b"\x0c\0\0\0\0"),

@@ -33,6 +33,8 @@ pub(super) struct Greeting {
     pub(super) topics: BTreeMap<TopicKey, Description>,
     /// Whether it has no room for more messages.
     pub(super) is_out_of_room: bool,
+    /// Whether it knows [`Frame::Recheck`].
+    pub(super) rechecks: bool,
     /// Whether it has told the copies here of a replay.
     has_new_replays: bool,
 }
@@ -85,7 +87,9 @@ impl Replication {
                 Received::Frame(Frame::Refuse(why)) => return Err(Ended::Refused(why)),
                 Received::Frame(Frame::Decline) => return Err(Ended::Declined),
                 Received::Frame(Frame::Mark(_)) => is_whole = true,
-                Received::Frame(Frame::Welcome { is_full }) => greeting.is_out_of_room = is_full,
+                Received::Frame(Frame::Welcome { is_full, rechecks }) => {
+                    (greeting.is_out_of_room, greeting.rechecks) = (is_full, rechecks);
+                }
                 Received::Records(chunk) => chunks.push(chunk),
                 Received::Frame(_) => {}
             }

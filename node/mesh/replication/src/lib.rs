@@ -18,6 +18,7 @@ mod failover;
 mod frames;
 mod handover;
 mod handshake;
+mod lists;
 mod owed;
 pub mod placement;
 mod probes;

@@ -35,6 +35,7 @@ use super::{
     extra_time::yield_after,
     failover::Ending,
     frames::{Frames, Pieces, RECEIVING, Received, STATE_PIECE, put, put_records},
+    lists::{Changes, List},
 };
 
 /// How long the server may take for each of its parts of the handshake. It may be overloaded while this node is not, and would
@@ -81,6 +82,14 @@ struct Owed {
     /// The latest records, and the marks behind the batches that have them.
     latest: Ticket,
     marks: VecDeque<(Ticket, Option<u64>)>,
+}
+
+/// What the server has asked for, and what it was last told.
+#[derive(Default)]
+struct Audit {
+    asked: BTreeSet<TopicKey>,
+    synced: List,
+    history: List,
 }
 
 /// Keep copies for a server until the stream ends.
@@ -187,6 +196,16 @@ async fn describe(replication: &Replication, owners: &[NodeId], send: &mut SendH
     put_records(send, pieces.chunks, Some(0)).await
 }
 
+async fn put_changes(
+    send: &mut SendHalf,
+    Changes { listed, unlisted }: Changes,
+    end: Frame,
+) -> io::Result<()> {
+    put_records(send, [listed.encode()], None).await?;
+    let unlisted = unlisted.iter().map(|key| Frame::Unlist(key.to_string()));
+    put(send, &Vec::from_iter(unlisted.chain([end]))).await
+}
+
 /// Send the messages that the server asks for: it serves what an absent owner has left, and lacks them.
 async fn send_requested(
     replication: &Replication,
@@ -218,7 +237,8 @@ impl Receiver {
     /// Stop serving the owners' messages, and say what this node has of them.
     async fn greet(&self, endings: Vec<Ending<'_>>) -> io::Result<()> {
         let Self { replication, owners, send, .. } = self;
-        put(&mut *send.lock().await, &[Frame::Welcome { is_full: self.is_out_of_room }]).await?;
+        put(&mut *send.lock().await, &[Frame::Welcome { is_full: self.is_out_of_room, rechecks: true }])
+            .await?;
         for ending in endings {
             ending.yield_to(self.server).await;
         }
@@ -295,7 +315,7 @@ impl Receiver {
     async fn receive(self: &Arc<Self>, mut frames: Frames) -> io::Result<()> {
         let Self { replication, owners, left_out, owed, signal, .. } = &**self;
         let background = &replication.env.background;
-        let (mut is_first, mut asked) = (true, BTreeSet::new());
+        let (mut is_first, mut audit) = (true, Audit::default());
         loop {
             let Some(received) = frames.next_or_part().await? else {
                 // While the disk owes something, the line is no excuse.
@@ -334,18 +354,15 @@ impl Receiver {
                     signal.wake();
                 }
                 Received::Frame(Frame::Ask(key)) => {
-                    asked.extend(self.key_here(&key).filter(|_| asked.len() < ASKED_MAX))
+                    audit.asked.extend(self.key_here(&key).filter(|_| audit.asked.len() < ASKED_MAX));
                 }
-                Received::Frame(Frame::Audit) => {
-                    // The server's publishers wait behind this, and the background may be taking over a large owner.
-                    let is_quick = asked.len() <= ASKED_INLINE_MAX
-                        && replication
-                            .broker
-                            .replicas()
-                            .is_quick_to_list(owners.iter().map(|owner| owner.bits()));
-                    let answer = Arc::clone(self).answer_audit(std::mem::take(&mut asked));
-                    if is_quick { answer.await? } else { background.run(answer).await?? }
+                Received::Frame(Frame::Unlist(key)) => {
+                    if let Some(key) = self.key_here(&key) {
+                        audit.asked.remove(&key);
+                    }
                 }
+                Received::Frame(Frame::Audit) => drop(self.audit(std::mem::take(&mut audit)).await?),
+                Received::Frame(Frame::Recheck) => audit = self.audit(audit).await?,
                 Received::Frame(Frame::Holders(nodes)) => {
                     replication.state.lock().control.note_peers(self.id, nodes.into_iter().map(NodeId::new));
                 }
@@ -376,24 +393,31 @@ impl Receiver {
         TopicKey::replica(owner, key.name()).filter(|_| self.owners.contains(&NodeId::new(owner)))
     }
 
-    /// Say which messages are synced here: of the topics that were `asked` for, and of those that retain history.
-    async fn answer_audit(self: Arc<Self>, asked: BTreeSet<TopicKey>) -> io::Result<()> {
+    /// Answer an audit, and return it for the next one to build on.
+    async fn audit(self: &Arc<Self>, audit: Audit) -> io::Result<Audit> {
+        let Self { replication, owners, .. } = &**self;
+        // The server's publishers wait behind this, and the background may be taking over a large owner.
+        let is_quick = audit.asked.len() <= ASKED_INLINE_MAX
+            && replication.broker.replicas().is_quick_to_list(owners.iter().map(|owner| owner.bits()));
+        let answer = Arc::clone(self).answer_audit(audit);
+        if is_quick { answer.await } else { replication.env.background.run(answer).await? }
+    }
+
+    /// Say which messages are synced here: of the topics that were asked for, and of those that retain history.
+    async fn answer_audit(self: Arc<Self>, mut audit: Audit) -> io::Result<Audit> {
         self.written().await?;
         let broker = &self.replication.broker;
         let synced =
-            asked.into_iter().filter_map(|key| broker.replicas().present(&key).map(|present| (key, present)));
-        let synced = Inventory(synced.collect()).encode();
-        let mut send = self.send.lock().await;
-        put_records(&mut send, [synced], None).await?;
-        put(&mut send, &[Frame::Listed]).await?;
-        // Confirmations need not wait for the disk to tell its room.
-        drop(send);
+            audit.asked.iter().filter_map(|key| Some((key.clone(), broker.replicas().present(key)?)));
+        let synced = audit.synced.update(Inventory(synced.collect()));
+        put_changes(&mut *self.send.lock().await, synced, Frame::Listed).await?;
 
+        // The stream is free meanwhile: confirmations need not wait for the disk to tell its room.
         let room = broker.room_for_history().await;
         let inventory = broker.replicas().history_inventory(self.owners.iter().map(|owner| owner.bits()));
-        let mut send = self.send.lock().await;
-        put_records(&mut send, [inventory.encode()], None).await?;
-        put(&mut send, &[Frame::Room(room)]).await
+        let history = audit.history.update(inventory);
+        put_changes(&mut *self.send.lock().await, history, Frame::Room(room)).await?;
+        Ok(audit)
     }
 
     /// Delete the copies of an owner's topics.

@@ -69,6 +69,8 @@ struct Sender {
     task: Arc<Task>,
     /// Whether the replica has no room for messages, whatever its share.
     is_out_of_room: bool,
+    /// Whether it knows [`Frame::Recheck`].
+    rechecks: bool,
     stamp: u64,
     stream: tokio::sync::Mutex<SendHalf>,
     marks: Mutex<Marks>,
@@ -120,6 +122,7 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
         replication: Arc::clone(replication),
         task: Arc::clone(task),
         is_out_of_room: greeting.is_out_of_room,
+        rechecks: greeting.rechecks,
         stamp: u64::from_le_bytes(replication.env.random()).max(1),
         stream: send.into(),
         marks: Mutex::default(),
@@ -159,7 +162,10 @@ impl Sender {
         let mut answer = Answer::default();
         loop {
             match frames.next().await? {
-                Received::Records(chunk) => answer.history.read(&chunk),
+                Received::Records(chunk) => answer.history.listed.read(&chunk),
+                Received::Frame(Frame::Unlist(key)) => {
+                    answer.history.unlisted.extend(TopicKey::parse_replica(&key))
+                }
                 Received::Frame(Frame::Listed) => answer.synced = std::mem::take(&mut answer.history),
                 Received::Frame(Frame::Room(room)) => answer.room = room,
                 Received::Frame(Frame::Leaving) => self.leaving.notify_one(),

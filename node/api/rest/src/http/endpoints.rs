@@ -245,9 +245,11 @@ fn bruit() -> Vec<Route> {
         get("/mesh/members", Read, mesh::members).lenient().takes(&[]),
         get("/mesh/entrances", Token, entrances::entrances).takes(&[text("zone"), flag("tls")]).cheap(),
         get("/mesh/topics", Read, mesh::topics).lenient().takes(&[]),
-        get("/mesh/queues", Read, queues::queues)
-            .or_own(Own::Listed)
-            .takes(&[text("topic"), flag("waiting")]),
+        get("/mesh/queues", Read, queues::queues).or_own(Own::Listed).takes(&[
+            text("topic"),
+            flag("waiting"),
+            text("known"),
+        ]),
         get("/mesh/copies", Read, mesh::copies).takes(&[]),
         get("/mesh/unauthorized", Read, unauthorized::unauthorized).takes(&[]),
         get("/mesh/ping", Read, ping::ping).takes(&[]).cheap(),

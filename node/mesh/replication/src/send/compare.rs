@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use bruit_broker::{CatchUp, Inventory, Topic};
+use bruit_broker::{CatchUp, Topic};
 use bruit_control::{Comparison, Progress};
 use bruit_env::Backoff;
 use bruit_journal::ranges::RangeSet;
@@ -22,20 +22,32 @@ use tokio::{
 };
 
 use super::{AT_A_TIME, Milestone, PER_TOPIC, Sender, catch_up::Lacking};
-use crate::frames::put;
+use crate::{
+    frames::put,
+    lists::{Changes, List},
+};
 
 /// Shortest and longest time between two comparisons. The interval doubles after each one, except during a drain.
 const INTERVAL: Backoff = Backoff::millis(1_000, 20_000);
 
-/// What a replica says it has.
+/// What a replica answers: how its [`Holdings`] have changed.
 #[derive(Default)]
 pub(super) struct Answer {
-    /// The messages of the topics that it was asked about.
-    pub(super) synced: Inventory,
-    /// Those of all topics whose history it retains.
-    pub(super) history: Inventory,
-    /// Bytes of further history for which it has room.
+    pub(super) synced: Changes,
+    pub(super) history: Changes,
     pub(super) room: u64,
+}
+
+/// What a replica has, by its answers so far.
+#[derive(Default)]
+struct Holdings {
+    /// The topics that it was last asked about, and their messages.
+    asked: BTreeSet<TopicKey>,
+    synced: List,
+    /// Those of all topics whose history it retains.
+    history: List,
+    /// Bytes of further history for which it has room.
+    room: u64,
 }
 
 /// A topic that has something to compare.
@@ -68,7 +80,7 @@ impl Sender {
     pub(super) async fn keep_comparing(&self, mut answers: Receiver<Answer>) -> io::Result<()> {
         // A replica with a shorter `keep` of its own would drop the same history again and again.
         let mut history_sent = BTreeSet::new();
-        let mut resting = Resting::new();
+        let (mut resting, mut holdings) = (Resting::new(), Holdings::default());
         let (mut interval, mut has_just_sent) = (INTERVAL.first, false);
         loop {
             let wanted_sooner = self.task.compare.notified();
@@ -80,9 +92,9 @@ impl Sender {
             resting
                 .retain(|_, until| Instant::now() < *until && !is_awaited && !self.replication.is_draining());
             let (questions, topics) = self.questions(&resting).await;
-            let answer = self.ask(&questions, &mut answers).await?;
+            self.ask(&questions, &mut holdings, &mut answers).await?;
             let Difference { backlog, history, mut backlog_to_send, mut history_to_send } =
-                self.difference(questions, answer, &history_sent, &mut resting).await;
+                self.difference(questions, &holdings, &history_sent, &mut resting).await;
 
             let mut is_withheld = self.withhold(&mut backlog_to_send);
             is_withheld |= self.withhold(&mut history_to_send);
@@ -141,44 +153,56 @@ impl Sender {
     }
 
     /// Ask the replica, and wait until it has synced everything before the question.
-    async fn ask(&self, questions: &[Question], answers: &mut Receiver<Answer>) -> io::Result<Answer> {
+    async fn ask(
+        &self,
+        questions: &[Question],
+        holdings: &mut Holdings,
+        answers: &mut Receiver<Answer>,
+    ) -> io::Result<()> {
+        if !self.rechecks {
+            *holdings = Holdings::default();
+        }
         let asked = questions.iter().filter(|it| it.has_backlog || it.is_handed_over);
-        let mut frames = Vec::from_iter(asked.map(|it| Frame::Ask(it.topic.key().to_string())));
-        if !questions.is_empty() {
-            frames.push(Frame::Audit);
+        let asked = BTreeSet::from_iter(asked.map(|it| it.topic.key().clone()));
+        let withdrawn = holdings.asked.difference(&asked).map(|key| Frame::Unlist(key.to_string()));
+        let new = asked.difference(&holdings.asked).map(|key| Frame::Ask(key.to_string()));
+        let mut frames = Vec::from_iter(withdrawn.chain(new));
+        holdings.asked = asked;
+        if !questions.is_empty() || !frames.is_empty() {
+            frames.push(if self.rechecks { Frame::Recheck } else { Frame::Audit });
         }
         let mut stream = self.flush().await?;
         frames.push(Frame::Mark(self.mark(Milestone::Answered)));
         put(&mut stream, &frames).await?;
         drop(stream);
 
-        let mut answer = answers.recv().await.ok_or(io::ErrorKind::BrokenPipe)?;
-        for inventory in [&mut answer.synced, &mut answer.history] {
-            let by_their_keys = std::mem::take(&mut inventory.0).into_iter();
-            inventory.0 =
-                by_their_keys.map(|(key, present)| (self.replication.local_key(key), present)).collect();
-        }
-        Ok(answer)
+        let Answer { synced, history, room } = answers.recv().await.ok_or(io::ErrorKind::BrokenPipe)?;
+        holdings.synced.apply(synced, |key| self.replication.local_key(key));
+        holdings.history.apply(history, |key| self.replication.local_key(key));
+        holdings.room = room;
+        Ok(())
     }
 
     /// What is needed *now* counts: a replica may have dropped what was finished since the question.
     async fn difference(
         &self,
         questions: Vec<Question>,
-        mut answer: Answer,
+        holdings: &Holdings,
         history_sent: &BTreeSet<TopicKey>,
         resting: &mut Resting,
     ) -> Difference {
-        let mut difference = Difference::default();
+        let (mut difference, mut room) = (Difference::default(), holdings.room);
         for (count, Question { topic, end, moves, has_backlog, is_handed_over }) in (1..).zip(questions) {
             let key = topic.key();
+            let (synced, retained) = (holdings.synced.get(key), holdings.history.get(key));
+            let (synced, retained) = (synced.as_ref(), retained.as_ref());
             let lacking = |mut needed: RangeSet, has: Option<&RangeSet>| {
                 needed.remove(end, u64::MAX);
                 has.map_or_else(|| needed.clone(), |has| needed.difference(has))
             };
 
             let backlog = if has_backlog {
-                lacking(topic.replication().backlog(), answer.synced.0.get(key))
+                lacking(topic.replication().backlog(), synced)
             } else {
                 RangeSet::default()
             };
@@ -194,7 +218,6 @@ impl Sender {
                 self.replication.mesh.members().label(self.task.route.peer.id),
                 topic.replication().backlog()
             );
-            let retained = answer.history.0.get(key);
             let mut history = lacking(topic.history().retained().await, retained);
             // Events go to replicas that take them, but their absence raises no alarm and holds up no drain.
             difference.history += if topic.is_reserved() { 0 } else { history.count() };
@@ -202,7 +225,7 @@ impl Sender {
                 history = RangeSet::default();
             }
             if retained.is_some() || is_handed_over {
-                let has = retained.or_else(|| answer.synced.0.get(key));
+                let has = retained.or(synced);
                 history.extend(
                     lacking(self.replication.broker.late_news().owed_to_unheard(&topic).await, has).iter(),
                 );
@@ -213,8 +236,8 @@ impl Sender {
             }
             if self.takes_messages(key) && !history.is_empty() && !history_sent.contains(key) {
                 let history = CatchUp::new(Arc::clone(&topic), history);
-                if let Some(room) = answer.room.checked_sub(history.bytes().max(1)) {
-                    answer.room = room;
+                if let Some(left) = room.checked_sub(history.bytes().max(1)) {
+                    room = left;
                     difference.history_to_send.push(history);
                 }
             }

@@ -98,7 +98,7 @@ impl Watch {
         if away.is_empty() {
             return away;
         }
-        let answers = self.mesh.questions().request(asked, &QueuesRequest::Backlog, NORMAL).await;
+        let answers = self.mesh.questions().request(asked, &QueuesRequest::Backlog(None), NORMAL).await;
         if !answers.missing.is_empty() {
             return Vec::new();
         }

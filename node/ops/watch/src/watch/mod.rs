@@ -4,7 +4,7 @@
 //! `active` keeps sums and the worst rows. `collect` builds a node's [`report`], and [`snapshot`] merges the reports of all nodes. `conditions` says what has to be true
 //! of that, with the help of `lapses` for copies and `members` for absent nodes, and yields [`findings`].
 //! [`extras`] has what only the map and the wall need, and [`counting`] keeps the `tally` of today.
-//! `neighbours` keeps the backlog of a dead node in view, and `pasts` its charts. `searches` asks replicas for what is `sought` of it,
+//! `neighbours` keeps the backlog of a dead node in view, and `pasts` its charts. `editions` spares it what it knows. `searches` asks replicas for what is `sought` of it,
 //! `forgetting` takes it off the lists, `vanished`, `left_behind` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
 //! `problems` turn what changes into events. [`callers`] lists the clients that keep no connection, with their `worker_stats`.
@@ -23,6 +23,7 @@ mod clones;
 pub mod collect;
 mod conditions;
 pub mod counting;
+mod editions;
 pub mod extras;
 pub mod findings;
 mod folding;
@@ -83,6 +84,7 @@ use self::{
     callers::Callers,
     charts::{Charts, STEP_MS},
     counting::{Counting, own_life},
+    editions::Edition,
     incidents::Incidents,
     lapses::Onsets,
     membership::Membership,
@@ -123,6 +125,7 @@ pub struct Watch {
     /// Channels that were unread or had new dead letters before the restart, by number.
     inherited: Mutex<BTreeSet<u64>>,
     neighbours: Mutex<BTreeMap<NodeId, Neighbour>>,
+    edition: Mutex<Edition>,
     onsets: Mutex<Onsets>,
     vanished: Mutex<Vanished>,
     /// What nodes have left behind as they stopped, if this is the node that looks for it.
@@ -169,6 +172,7 @@ impl Watch {
             buffers: buffers::Buffers::default(),
             inherited: Mutex::default(),
             neighbours: Mutex::default(),
+            edition: Mutex::default(),
             onsets: Mutex::default(),
             vanished: Mutex::default(),
             cases: Mutex::default(),

@@ -12,6 +12,7 @@ use bruit_gossip::{Member, MemberState, NodeId, View};
 use bruit_replication::Owner;
 use bruit_wire::amqp::is_exclusive;
 use bruit_wire::{TopicKey, TopicName};
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -40,8 +41,8 @@ const IN_TURN_FROM: usize = 6;
 pub enum QueuesRequest<'a> {
     All,
     Topic(&'a str),
-    /// The largest backlogs, which cost little.
-    Backlog,
+    /// The largest backlogs, which cost little. The node abridges them if they are still in this [edition](super::editions).
+    Backlog(Option<&'a str>),
 }
 
 impl Request for QueuesRequest<'_> {
@@ -51,7 +52,8 @@ impl Request for QueuesRequest<'_> {
         let query = match self {
             Self::All => String::new(),
             Self::Topic(topic) => format!("topic={}", escaped(topic)),
-            Self::Backlog => "waiting=1".to_owned(),
+            Self::Backlog(None) => "waiting=1".to_owned(),
+            Self::Backlog(Some(edition)) => format!("waiting=1&known={}", escaped(edition)),
         };
         ("/mesh/queues", query)
     }
@@ -101,6 +103,12 @@ pub struct QueueReport {
     pub(crate) unread: UnreadByTopic,
     #[serde(skip_serializing_if = "Sample::is_empty")]
     pub(crate) sample: Sample,
+    /// Names `topics`, `newest`, `unread` and `sample` of a backlog.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) edition: Option<String>,
+    /// Whether those are left out, because the node that asks has them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_abridged: bool,
 }
 
 /// The last known backlog of a node that is gone.
@@ -133,8 +141,14 @@ impl LastKnown {
 }
 
 impl Watch {
-    /// This node's backlog, for a neighbour to remember.
-    pub fn backlog(&self) -> QueueReport {
+    /// This node's backlog, for a neighbour that remembers the `known` edition of it.
+    pub fn backlog_beyond(&self, known: Option<&str>) -> QueueReport {
+        let mut report = self.backlog();
+        self.edition.lock().issue(&mut report, known);
+        report
+    }
+
+    pub(super) fn backlog(&self) -> QueueReport {
         let (active, is_replicated) = (self.active(), self.replication.is_fully_replicated());
         let (mut topics, lacks_replica) = (active.fullest.clone(), !is_replicated && active.has_copied);
         // They end with their connections, so nobody is to miss them once this node is gone.
@@ -206,14 +220,27 @@ impl Watch {
         ids.iter().copied().filter(|id| known.get(id).is_none_or(|it| is_due(id, it))).collect()
     }
 
+    /// The backlog of a neighbour, if it responds. It may be abridged.
+    async fn ask_neighbour(&self, id: NodeId) -> Option<At<QueueReport>> {
+        let edition = self.neighbours.lock().get(&id).and_then(|it| it.report.edition.clone());
+        let request = QueuesRequest::Backlog(edition.as_deref());
+        self.mesh.questions().request(Who::Only(&[id]), &request, NORMAL).await.nodes.pop()
+    }
+
     async fn ask_neighbours(&self) {
         let ids = neighbours(&self.mesh.view());
         let due = self.due_neighbours(&ids);
         let sent_ms = self.now_ms();
-        let answers = self.mesh.questions().request(Who::Only(&due), &QueuesRequest::Backlog, NORMAL).await;
+        let answers = join_all(due.into_iter().map(|id| self.ask_neighbour(id))).await;
+        let mut answers = Vec::from_iter(answers.into_iter().flatten());
+        for At { at, value: report } in &mut answers {
+            if let Some(earlier) = self.neighbours.lock().get(&at.node) {
+                report.complete(&earlier.report);
+            }
+        }
         let (view, now_ms) = (self.mesh.view(), self.now_ms());
         self.note_vanished(&view);
-        self.chart_neighbours(&view, &ids, &answers.nodes);
+        self.chart_neighbours(&view, &ids, &answers);
         let sought = self.sought();
         let mut known = self.neighbours.lock();
         // Forget former neighbours, unless they are gone and not accounted for.
@@ -228,7 +255,7 @@ impl Watch {
         known.iter_mut().filter(|(id, _)| is_gone(**id)).for_each(|(_, gone)| self.update_gone(&view, gone));
         // An empty node that has taken a member's address may have responded in its place, which would hide what is lost.
         let is_live = |id| view.member(id).is_some_and(Member::is_live);
-        for At { at, value: mut report } in answers.nodes.into_iter().filter(|it| is_live(it.at.node)) {
+        for At { at, value: report } in answers.into_iter().filter(|it| is_live(it.at.node)) {
             // It has read its clock between the request and now, which are far apart in an overload.
             let nearest = report.now_ms.max(sent_ms).min(now_ms);
             let skew_ms = report.now_ms.wrapping_sub(nearest).cast_signed();
@@ -237,7 +264,7 @@ impl Watch {
             {
                 self.check_return(at.node, &earlier.report);
             }
-            let search = Search::new(at.node, std::mem::take(&mut report.unread), BTreeSet::new());
+            let search = Search::new(at.node, report.unread.clone(), BTreeSet::new());
             known.insert(
                 at.node,
                 Neighbour { asked: Instant::now(), report, search, skew_ms, is_logged: false },

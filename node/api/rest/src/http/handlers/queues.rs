@@ -51,9 +51,9 @@ pub(crate) async fn queues(call: Call) -> Answer {
     }
 }
 
-/// The largest backlogs of this node.
+/// The largest backlogs of this node, unless they are still in the edition that is `known`.
 fn own_backlog(call: &Call) -> Response {
-    reply::json(&call.state.watch.backlog())
+    reply::json(&call.state.watch.backlog_beyond(call.query.text("known").as_deref()))
 }
 
 /// The queues of this node, and what it remembers of neighbours that are gone.
