@@ -1,9 +1,9 @@
 //! All names that this node knows of, each kept once and referred to by a handle.
 //!
 //! Names lie in 256 buckets by a hash of their topic, so a topic and its channels are together. A bucket is shared
-//! with the views made of it and copied when it changes, so a view costs 256 pointers. A name takes 48 bytes for
-//! its slot, 8 for its place in the order and its count of users, and the text (once per channel, once per topic):
-//! about 130 bytes with room to grow.
+//! with the views made of it, so a view costs 256 pointers. A change copies the bucket's order and one page of its
+//! slots, since a topic may have thousands of channels. A name takes 48 bytes for its slot, 8 for its place in the
+//! order and its count of users, and the text (once per channel, once per topic): about 130 bytes with room to grow.
 
 use std::{
     cmp::Ordering,
@@ -27,6 +27,9 @@ const PERISHABLE_MAX: usize = 100_000;
 
 const SLOT_BITS: u32 = 24;
 
+/// Number of slots that are shared and copied together.
+const PAGE: usize = 64;
+
 /// Refers to a name in one catalogue and in the views made of it, as long as the name has a user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Handle(u32);
@@ -40,8 +43,8 @@ impl Handle {
         (self.0 >> SLOT_BITS) as usize
     }
 
-    const fn slot(self) -> usize {
-        (self.0 & ((1 << SLOT_BITS) - 1)) as usize
+    const fn slot(self) -> u32 {
+        self.0 & ((1 << SLOT_BITS) - 1)
     }
 }
 
@@ -82,7 +85,7 @@ impl Mark {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct Slot {
     name: Option<Name>,
     mark: Mark,
@@ -91,13 +94,37 @@ struct Slot {
 /// The names of some topics, in slots without order, and their order by topic, then channel.
 #[derive(Clone, Debug, Default)]
 struct Bucket {
-    slots: Vec<Slot>,
+    /// All but the last have [`PAGE`] slots.
+    pages: Vec<Arc<Vec<Slot>>>,
     order: Vec<u32>,
 }
 
 impl Bucket {
     fn slot(&self, slot: u32) -> Option<&Slot> {
-        self.slots.get(slot as usize)
+        self.pages.get(slot as usize / PAGE)?.get(slot as usize % PAGE)
+    }
+
+    fn slot_mut(&mut self, slot: u32) -> Option<&mut Slot> {
+        Arc::make_mut(self.pages.get_mut(slot as usize / PAGE)?).get_mut(slot as usize % PAGE)
+    }
+
+    fn push_empty_slot(&mut self) {
+        let empty = Slot { name: None, mark: Mark::NONE };
+        match self.pages.last_mut().filter(|page| page.len() < PAGE) {
+            Some(page) => Arc::make_mut(page).push(empty),
+            None => self.pages.push(Arc::new(vec![empty])),
+        }
+    }
+
+    /// Return the names that an earlier or later state of the bucket lacks, or has with another mark.
+    fn differing<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Name> {
+        let pairs = self.pages.iter().enumerate().map(|(number, own)| (own, other.pages.get(number)));
+        let unshared = pairs.filter(|(own, theirs)| theirs.is_none_or(|theirs| !Arc::ptr_eq(own, theirs)));
+        unshared.flat_map(|(own, theirs)| {
+            let slots = own.iter().enumerate();
+            let differing = slots.filter(move |(at, slot)| theirs.and_then(|it| it.get(*at)) != Some(slot));
+            differing.filter_map(|(_, slot)| slot.name.as_ref())
+        })
     }
 
     fn compare(&self, slot: u32, topic: &str, channel: Option<&str>) -> Ordering {
@@ -164,11 +191,10 @@ impl Table {
         (0..BUCKETS).flat_map(|number| self.bucket(number))
     }
 
-    /// Return the names of those buckets that this table does not share with another.
-    pub(crate) fn unshared<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Name> {
-        let pairs = self.0.iter().zip(&other.0).enumerate();
-        let unshared = pairs.filter(|(_, (own, theirs))| !Arc::ptr_eq(own, theirs));
-        unshared.flat_map(|(number, _)| self.bucket(number)).map(|(_, name, _)| name)
+    /// Return the names that another snapshot lacks, or has with another mark or handle.
+    pub(crate) fn differing<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Name> {
+        let unshared = self.0.iter().zip(&other.0).filter(|(own, theirs)| !Arc::ptr_eq(own, theirs));
+        unshared.flat_map(|(own, theirs)| own.differing(theirs))
     }
 
     /// Return the channels of a topic by name.
@@ -205,7 +231,7 @@ impl Table {
     }
 
     fn slot(&self, handle: Handle) -> Option<&Slot> {
-        self.0.get(handle.bucket())?.slots.get(handle.slot())
+        self.0.get(handle.bucket())?.slot(handle.slot())
     }
 }
 
@@ -347,9 +373,11 @@ impl Names {
     pub(crate) fn bytes(&self) -> usize {
         let mut bytes = self.counts().1 * 32;
         for (bucket, upkeep) in self.table.0.iter().zip(&self.upkeep) {
-            bytes += bucket.slots.capacity() * size_of::<Slot>();
+            // Each page has a pointer, two counts and a vector, which is about the size of a slot.
+            bytes += bucket.pages.iter().map(|page| (page.capacity() + 1) * size_of::<Slot>()).sum::<usize>();
             bytes += (bucket.order.capacity() + upkeep.users.capacity() + upkeep.free.capacity()) * 4;
-            for name in bucket.slots.iter().filter_map(|slot| slot.name.as_ref()) {
+            for name in bucket.pages.iter().flat_map(|page| page.iter()).filter_map(|slot| slot.name.as_ref())
+            {
                 // A text's allocation begins with two counts. A topic's text is shared with its channels.
                 let text = name.channel.as_ref().map_or(name.topic.as_str(), ChannelName::as_str);
                 bytes += 16 + text.len().next_multiple_of(8);
@@ -416,13 +444,13 @@ impl Names {
         let slot = match upkeep.free.pop() {
             Some(slot) => slot,
             None => {
-                let slot = u32::try_from(bucket.slots.len()).ok().filter(|slot| slot >> SLOT_BITS == 0)?;
-                bucket.slots.push(Slot { name: None, mark: Mark::NONE });
+                let slot = u32::try_from(upkeep.users.len()).ok().filter(|slot| slot >> SLOT_BITS == 0)?;
+                bucket.push_empty_slot();
                 upkeep.users.push(0);
                 slot
             }
         };
-        if let Some(entry) = bucket.slots.get_mut(slot as usize) {
+        if let Some(entry) = bucket.slot_mut(slot) {
             entry.name = Some(name);
         }
         bucket.order.insert(place, slot);
@@ -451,21 +479,21 @@ impl Names {
         if let Ok(place) = bucket.place(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str)) {
             bucket.order.remove(place);
         }
-        if let Some(slot) = bucket.slots.get_mut(handle.slot()) {
+        if let Some(slot) = bucket.slot_mut(handle.slot()) {
             slot.name = None;
         }
         if let Some(upkeep) = self.upkeep.get_mut(handle.bucket()) {
-            upkeep.free.push(handle.slot() as u32);
+            upkeep.free.push(handle.slot());
         }
         self.count -= 1;
     }
 
     fn users(&mut self, handle: Handle) -> Option<&mut u32> {
-        self.upkeep.get_mut(handle.bucket())?.users.get_mut(handle.slot())
+        self.upkeep.get_mut(handle.bucket())?.users.get_mut(handle.slot() as usize)
     }
 
     fn slot_mut(&mut self, handle: Handle) -> Option<&mut Slot> {
-        Arc::make_mut(self.table.0.get_mut(handle.bucket())?).slots.get_mut(handle.slot())
+        Arc::make_mut(self.table.0.get_mut(handle.bucket())?).slot_mut(handle.slot())
     }
 }
 
@@ -503,4 +531,29 @@ fn mark_hash(name: &Name, mark: Mark) -> u64 {
     }
     let text = text_hash(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str));
     mix(mix(text ^ mix(mark.made.bits())) ^ mark.gone.bits())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_one_channel_among_many_copies_one_page_and_shows_one_name() {
+        let mut names = Names::default();
+        let handles = Vec::from_iter((0..1000).filter_map(|it| names.intern("t", Some(&format!("c{it}")))));
+        let mut changed = |change: &dyn Fn(&mut Names)| {
+            let before = names.snapshot();
+            change(&mut names);
+            let [old, new] = [&before, &names.table].map(|table| &table.0[bucket_of("t")].pages);
+            assert_eq!(old.iter().zip(new).filter(|(old, new)| !Arc::ptr_eq(old, new)).count(), 1);
+            [names.differing(&before), before.differing(&names)]
+                .map(|all| String::from_iter(all.filter_map(|name| Some(name.channel.as_ref()?.as_str()))))
+        };
+        let made = Mark { made: Stamp::LOWEST, gone: Stamp::NEVER };
+        assert_eq!(changed(&|names| _ = names.intern("t", Some("new"))), ["new", ""]);
+        assert_eq!(changed(&|names| _ = names.apply(handles[500], made)), ["c500", "c500"]);
+        assert_eq!(changed(&|names| names.release(handles[7])), ["", "c7"]);
+        assert_eq!(changed(&|names| _ = names.intern("t", Some("reused"))), ["reused", ""]);
+        assert_eq!(names.channels("t").count(), 1001);
+    }
 }

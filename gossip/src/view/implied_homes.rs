@@ -1,9 +1,9 @@
 //! What a node has to know to give topics a home for their `order` or `dedupe`.
 
-use bruit_wire::{Capability, TopicName};
+use bruit_wire::Capability;
 
 use super::View;
-use crate::NodeId;
+use crate::{Name, NodeId};
 
 impl View {
     /// Whether a member has said that it gives no implied homes. One that is [turned away](crate::Outdated) does not count: it
@@ -15,8 +15,8 @@ impl View {
         self.lacks(node, Capability::ImpliedHomes) && !is_outdated()
     }
 
-    /// Return the topics whose channels may differ between this view and another. Some may come twice.
-    pub fn topics_differing<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a TopicName> {
-        self.names.unshared(&other.names).chain(other.names.unshared(&self.names)).map(|name| &name.topic)
+    /// Return the names that have come, gone, or been made or deleted between this view and another. Some may come twice.
+    pub fn names_differing<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Name> {
+        self.names.differing(&other.names).chain(other.names.differing(&self.names))
     }
 }

@@ -43,7 +43,7 @@ pub(crate) async fn run(server: Arc<Server>) {
         let shown = mesh.views_shown();
         let view = mesh.view();
         let is_idle = match idle_at.take().filter(|it| it.has_policies_of(&view)) {
-            Some(before) => !view.topics_differing(&before).any(|it| is_stray(&view, it)),
+            Some(before) => !view.names_differing(&before).any(|it| is_stray(&view, &it.topic)),
             None => !view.policies().any(is_of_amqp) && !view.topics().iter().any(|it| is_stray(&view, it)),
         };
         if is_idle && server.interests.all().is_empty() {

@@ -11,7 +11,7 @@ use std::{
 
 use bruit_env::Rising;
 use bruit_journal::{Replicas, admission::Refused};
-use bruit_policy::{EVENTS, Policies, Policy};
+use bruit_policy::{EVENTS, Policies, Policy, Touched};
 use bruit_wire::{ChannelName, TopicKey, TopicName, amqp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -342,7 +342,7 @@ impl Broker {
             return;
         }
         private.extend((!policies.is_empty()).then(|| (name.clone(), policies.clone())));
-        self.put_in_force(self.policies().with_topics(iter::once((name.as_str(), policies))));
+        self.put_in_force(self.policies().with_groups(iter::once((name.as_str(), policies))));
     }
 
     /// Delete a topic with its channels and all their messages, those of absent owners too. Return `None` if the topic
@@ -414,28 +414,22 @@ impl Broker {
         let private = self.private_policies.lock();
         let own = private.iter().map(|(name, own)| (name.as_str(), own.clone()));
         let policies =
-            self.put_in_force(if private.is_empty() { policies } else { policies.with_topics(own) });
+            self.put_in_force(if private.is_empty() { policies } else { policies.with_groups(own) });
         drop(private);
-        self.outlast_creations();
-        self.follow(&policies, self.topics().chain(self.failovers().topics()));
+        self.follow(&policies, &Touched::of(["*"]));
     }
 
-    /// Follow the policies that `change` makes of those in force. They may differ only for these topics.
+    /// Follow the policies that `change` makes of those in force. They may differ only for the queues that it says are touched.
     ///
     /// `change` runs while no private topic can come or go, so it must not call the broker.
-    pub fn set_policies_of<'a>(
-        &self,
-        topics: impl Iterator<Item = &'a str> + Clone,
-        change: impl FnOnce(&Policies) -> Policies,
-    ) {
+    pub fn change_policies(&self, change: impl FnOnce(&Policies) -> (Policies, Touched)) {
         let private = self.private_policies.lock();
-        let own = topics.clone().filter_map(|name| Some((name, private.get(name)?.clone())));
-        let (own, policies) = (Vec::from_iter(own), change(&self.policies()));
+        let (policies, touched) = change(&self.policies());
+        let own = Vec::from_iter(touched.named().filter_map(|name| Some((name, private.get(name)?.clone()))));
         let policies =
-            self.put_in_force(if own.is_empty() { policies } else { policies.with_topics(own.into_iter()) });
+            self.put_in_force(if own.is_empty() { policies } else { policies.with_groups(own.into_iter()) });
         drop(private);
-        self.outlast_creations();
-        self.follow(&policies, topics.flat_map(|name| self.topics_named(name)));
+        self.follow(&policies, &touched);
     }
 
     /// A channel that is made from now on follows these policies by itself.
@@ -447,19 +441,19 @@ impl Broker {
         policies
     }
 
-    /// A topic that is being made may have read the former policies, and cannot be found yet.
-    fn outlast_creations(&self) {
+    fn follow(&self, policies: &Policies, touched: &Touched) {
+        // A topic that is being made may have the former policies. It can be found once this lock is free.
         drop(self.floors.lock());
-    }
-
-    fn follow(&self, policies: &Policies, concerned: impl Iterator<Item = Arc<Topic>>) {
-        for topic in concerned {
-            if topic.is_private() {
-                // It may be younger than `policies`, which then lack its own.
-                topic.follow_policies(&self.policies());
-            } else {
-                topic.follow_policies(policies);
-            }
+        let follow = |topic: Arc<Topic>| match topic.is_private() {
+            _ if !topic.is_touched(touched) => {}
+            // It may be younger than `policies`, which then lack its own.
+            true => topic.follow_policies(&self.policies(), touched),
+            false => topic.follow_policies(policies, touched),
+        };
+        if touched.has_unnamed() {
+            self.topics().chain(self.failovers().topics()).for_each(follow);
+        } else {
+            touched.named().flat_map(|name| self.topics_named(name)).for_each(follow);
         }
         self.shared.has_policies.store(true, Ordering::Relaxed);
         self.shared.have_policies.notify_one();

@@ -14,7 +14,6 @@ use bruit_delivery::{
     tail::{Committed, Tail},
 };
 use bruit_journal::{Durability, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet};
-use bruit_policy::Policies;
 use bruit_wire::{ChannelName, TopicKey, TopicName, amqp};
 use parking_lot::Mutex;
 
@@ -41,6 +40,7 @@ mod keys;
 mod late;
 mod memory;
 pub(crate) mod parts;
+mod policies;
 mod recovery;
 mod replication;
 mod resume;
@@ -197,18 +197,6 @@ impl Topic {
     /// Whether [only this node knows](crate::PrivateTopics) the topic.
     pub fn is_private(&self) -> bool {
         amqp::is_exclusive(self.name().as_str())
-    }
-
-    /// Take and deliver messages as the policies say from now on.
-    pub(super) fn follow_policies(&self, policies: &Policies) {
-        self.follow_dedupe(&mut self.stage.lock(), policies);
-        self.syncs.store(self.shared.syncs(self.name(), policies), Ordering::Relaxed);
-        self.entrance.follow(policies, self.name().as_str());
-        let is_replicated = self.shared.replicates(&self.key, policies);
-        if self.is_replicated.swap(is_replicated, Ordering::Relaxed) != is_replicated {
-            self.shared.request_resync(&self.key);
-        }
-        self.channels().iter().for_each(|channel| channel.follow_policies(policies));
     }
 
     /// The ticket of what a batch takes from this topic.

@@ -1,6 +1,6 @@
 //! How old messages of a channel may be, and how many may wait. Pure.
 
-use super::{Policies, TIME_MAX, Value, span};
+use super::{Policies, TIME_MAX, Value, patterns::Channels, span};
 
 /// What becomes of messages that are too old or too many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,8 +35,11 @@ impl Bounds {
 
 impl Policies {
     pub fn bounds(&self, topic: &str, channel: &str) -> Bounds {
-        let about =
-            || self.index.candidates(topic).filter(|(policy, _)| policy.is_about(topic, Some(channel)));
+        let about = || {
+            self.index
+                .candidates(topic, Channels::One(channel))
+                .filter(|(policy, _)| policy.is_about(topic, Some(channel)))
+        };
         let expire = about().find_map(|(_, value)| match value {
             Value::Expire(age, then) => Some((*age, *then)),
             _ => None,
@@ -50,8 +53,7 @@ impl Policies {
 
     /// Whether a channel that the topic has, or may get, refuses publishes when it is full.
     pub fn may_be_full(&self, topic: &str) -> bool {
-        let mut candidates = self.index.candidates(topic);
-        candidates.any(|(policy, value)| {
+        self.index.within(topic).any(|(policy, value)| {
             matches!(value, Value::MaxDepth(_, Then::Refuse)) && policy.matches_topic(topic)
         })
     }

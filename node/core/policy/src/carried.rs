@@ -3,7 +3,7 @@
 //! As policies they are spread, saved and exported with no code of their own. This crate only *carries* them: it accepts any
 //! text that is not empty, and hands it back as it was written.
 
-use super::{Policies, home::SQS_HOME};
+use super::{Policies, home::SQS_HOME, patterns::Channels};
 
 /// The name of a queue, if that is too long for a topic.
 pub(super) const SQS_NAME: &str = "sqs-name";
@@ -29,7 +29,7 @@ pub(super) fn queue_of(redrive: &str) -> &str {
 impl Policies {
     /// The value of a channel's policy, as it is written.
     pub fn text(&self, topic: &str, channel: &str, key: &str) -> Option<&str> {
-        let mut candidates = self.index.candidates(topic).map(|(policy, _)| policy);
+        let mut candidates = self.index.candidates(topic, Channels::One(channel)).map(|(policy, _)| policy);
         let policy = candidates.find(|policy| policy.key == key && policy.is_about(topic, Some(channel)))?;
         Some(&policy.value)
     }

@@ -154,7 +154,7 @@ pub(super) fn of_unstorable(text: &str) -> Option<String> {
 
 /// What to write for a condition that is valid, and probably matches nothing.
 pub(super) fn hint(key: &Key, values: &[String], are_patterns: bool) -> Option<String> {
-    let is_json = matches!(key, Key::Json(_));
+    let is_json = key.is_json();
     let of_value = |value: &String| match value.as_str() {
         "True" | "TRUE" | "False" | "FALSE" if is_json => {
             Some(format!("for a boolean, write {}", value.to_lowercase()))

@@ -259,7 +259,7 @@ mod tests {
         let policies = || under(Implied::Always, 2, &["t/o* order all", "t/*.dead order all"]);
         assert!(!with(policies(), &["loose", "once#ephemeral", "loose.dead"]).has_home("t"));
 
-        let ordered = with(policies(), &["loose", "ordered"]).with_topics([("u", Vec::new())].into_iter());
+        let ordered = with(policies(), &["loose", "ordered"]).with_groups([("u", Vec::new())].into_iter());
         assert!(ordered.has_home("t"));
         assert!(!with(ordered, &["loose"]).has_home("t"));
     }

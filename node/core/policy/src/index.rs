@@ -1,10 +1,6 @@
-//! Finds the policies that may be about a topic, without looking at those that name other topics. Pure.
+//! Finds the policies that may be about a queue, without looking at those of other queues. Pure.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    iter,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, iter, sync::Arc};
 
 use bruit_wire::SharedMap;
 
@@ -13,6 +9,7 @@ use super::{
     amqp::{self, dead_letters},
     carried::{SQS_REDRIVE, queue_of},
     is_route,
+    patterns::{Channels, Patterns},
     routes::Table,
 };
 
@@ -22,14 +19,16 @@ const FEW: usize = 8;
 /// A policy and its parsed value.
 pub(super) type Entry = (Policy, Value);
 
-/// In each list, those that decide first are in front. Lists are shared, so a copy for one changed topic is cheap.
+/// In each list, those that decide first are in front. Lists are shared, so a copy for one changed [group](group_of) is cheap.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Index {
     /// Those whose pattern names one topic, by that topic.
     named: SharedMap<Arc<str>, Arc<[Entry]>>,
-    /// Those with a `*` in their topic.
-    general: Arc<[Entry]>,
-    prefixes: Arc<Prefixes>,
+    /// Those with a `*` in their topic, by their pattern, and how many they are.
+    general: Patterns<Arc<[Entry]>>,
+    general_count: usize,
+    /// All of those in one list, unless they are more than [`FEW`].
+    few: Arc<[Entry]>,
     /// The [defaults](super::declared) by their topic, with plain keys.
     declared: SharedMap<Arc<str>, Arc<[Entry]>>,
     /// How many ask for each number of copies, and how many bound a channel. That would take a look at every policy.
@@ -41,68 +40,48 @@ pub(super) struct Index {
     /// How many queues and exchanges AMQP has declared.
     pub(super) amqp: isize,
     /// The pattern and the limit of each quota.
-    pub(super) quotas: Arc<Vec<(String, u64)>>,
+    pub(super) quotas: Arc<Vec<(Arc<str>, u64)>>,
     /// How many policies move dead letters, by the name of the target and the pattern of the source.
     pub(super) moves: SharedMap<(Arc<str>, Arc<str>), isize>,
     /// Routes are kept apart: thousands may be about one topic, and none decides anything else.
     pub(super) routes: Table,
 }
 
-/// The places of policies in a list, by what their patterns have before the first `*`. Each of hundreds of teams may have its own.
-#[derive(Debug, Default)]
-struct Prefixes {
-    places: BTreeMap<String, Vec<usize>>,
-    lengths: BTreeSet<usize>,
-}
-
-impl Prefixes {
-    fn of(entries: &[Entry]) -> Self {
-        let mut prefixes = Self::default();
-        for (place, (policy, _)) in entries.iter().enumerate() {
-            let prefix = policy.pattern.split('*').next().unwrap_or_default();
-            prefixes.places.entry(prefix.to_owned()).or_default().push(place);
-            prefixes.lengths.insert(prefix.len());
-        }
-        prefixes
-    }
-
-    /// The places of those that begin as a topic does, in order.
-    fn places_for(&self, topic: &str) -> Vec<usize> {
-        let lists = self.lengths.iter().filter_map(|length| self.places.get(topic.get(..*length)?));
-        let mut places = Vec::from_iter(lists.flatten().copied());
-        places.sort_unstable();
-        places
-    }
-}
-
 impl Index {
     pub(super) fn new(policies: impl Iterator<Item = Policy>) -> Self {
-        let (mut named, mut general) = (BTreeMap::<Arc<str>, Vec<Policy>>::new(), Vec::new());
+        let mut groups = BTreeMap::<String, Vec<Policy>>::new();
         for policy in policies {
-            match named_topic(&policy.pattern) {
-                Some(topic) => named.entry(topic.into()).or_default().push(policy),
-                None => general.push(policy),
-            }
+            groups.entry(group_of(&policy.pattern).to_owned()).or_default().push(policy);
         }
-        let (routes, general) = general.into_iter().partition(|policy: &Policy| is_route(&policy.key));
-        let general = ranked(general);
-        let mut index = Self {
-            general: Arc::clone(&general),
-            prefixes: Arc::new(Prefixes::of(&general)),
-            routes: Table::new(routes),
-            ..Self::default()
-        };
-        index.count(&general, 1);
-        named.into_iter().for_each(|(topic, policies)| index.replace(&topic, policies));
+        let mut index = Self::default();
+        groups.into_iter().for_each(|(group, policies)| index.replace(&group, policies));
         index
     }
 
-    /// Replace the policies that name a topic.
-    pub(super) fn replace(&mut self, topic: &str, policies: Vec<Policy>) {
-        debug_assert!(policies.iter().all(|policy| named_topic(&policy.pattern) == Some(topic)));
+    /// Replace the policies of a [group](group_of).
+    pub(super) fn replace(&mut self, group: &str, policies: Vec<Policy>) {
+        debug_assert!(policies.iter().all(|policy| group_of(&policy.pattern) == group));
         let (routes, policies): (Vec<_>, _) = policies.into_iter().partition(|policy| is_route(&policy.key));
-        self.routes.replace(topic, &routes);
+        self.routes.replace(group, &routes);
+        match named_topic(group) {
+            Some(topic) => self.replace_named(topic, policies),
+            None => self.replace_general(group, policies),
+        }
+    }
 
+    fn replace_general(&mut self, pattern: &str, policies: Vec<Policy>) {
+        let entries = ranked(policies);
+        self.count(&entries, 1);
+        self.general_count += entries.len();
+        let before = self.general.set(pattern, Some(entries).filter(|it| !it.is_empty())).unwrap_or_default();
+        self.count(&before, -1);
+        self.general_count -= before.len();
+
+        let few = if self.general_count <= FEW { by_rank(self.general.values()) } else { Vec::new() };
+        self.few = few.into_iter().flatten().cloned().collect();
+    }
+
+    fn replace_named(&mut self, topic: &str, policies: Vec<Policy>) {
         let (defaults, policies): (Vec<_>, _) = policies.into_iter().partition(Policy::is_default);
         let defaults = ranked(defaults.iter().map(Policy::plain).collect());
         self.count(&defaults, 1);
@@ -132,7 +111,7 @@ impl Index {
                 Value::Carried if [amqp::QUEUE, amqp::EXCHANGE].contains(&&*policy.key) => self.amqp += step,
                 Value::Quota(limit) => {
                     let quotas = Arc::make_mut(&mut self.quotas);
-                    let quota = (policy.pattern.clone(), *limit);
+                    let quota = (policy.pattern.as_str().into(), *limit);
                     match quotas.binary_search(&quota) {
                         Ok(at) if step < 0 => drop(quotas.remove(at)),
                         Ok(at) | Err(at) => quotas.insert(at, quota),
@@ -168,16 +147,32 @@ impl Index {
         self.declared.get(topic).map_or(&[], |entries| entries)
     }
 
-    /// All that may be about a topic, in the order in which they decide.
-    pub(super) fn candidates(&self, topic: &str) -> impl Iterator<Item = &Entry> + use<'_> {
-        let defaults = self.declared(topic).iter().filter(|(default, _)| !self.has_rival(default));
-        self.of_operators(topic).chain(defaults)
+    /// Those of a [group](group_of), without routes.
+    pub(super) fn group(&self, group: &str) -> impl Iterator<Item = &Entry> + use<'_> {
+        let general = self.general.get(group).into_iter().flat_map(|entries| entries.iter());
+        self.naming(group).iter().chain(self.declared(group)).chain(general)
     }
 
-    /// Those about any topic, in no order.
+    /// All that may be about a topic, or about one of its channels, in the order in which they decide.
+    pub(super) fn candidates(
+        &self,
+        topic: &str,
+        channels: Channels<'_>,
+    ) -> impl Iterator<Item = &Entry> + use<'_> {
+        let defaults = self.declared(topic).iter().filter(|(default, _)| !self.has_rival(default));
+        self.of_operators(topic, channels).chain(defaults)
+    }
+
+    /// All that may be about a topic or any of its channels, in no order.
+    pub(super) fn within<'a, 't>(&'a self, topic: &'t str) -> impl Iterator<Item = &'a Entry> + use<'a, 't> {
+        let general = self.general.candidates(topic, Channels::Any).flat_map(|entries| entries.iter());
+        self.naming(topic).iter().chain(self.declared(topic)).chain(general)
+    }
+
+    /// Those about any topic.
     pub(super) fn all(&self) -> impl Iterator<Item = &Entry> {
-        let lists = self.named.values().chain(self.declared.values()).chain([&self.general]);
-        lists.flat_map(|entries| entries.iter())
+        let named = self.named.values().chain(self.declared.values()).flat_map(|entries| entries.iter());
+        named.chain(by_rank(self.general.values()).into_iter().flatten())
     }
 
     /// Whether an operator has chosen another of the [`ARRANGEMENTS`] for the channel of a default.
@@ -185,18 +180,18 @@ impl Index {
         let arranges = |policy: &Policy| ARRANGEMENTS.contains(&policy.key.as_str());
         arranges(default)
             && default.pattern.split_once('/').is_some_and(|(topic, channel)| {
-                self.of_operators(topic)
+                self.of_operators(topic, Channels::One(channel))
                     .any(|(it, _)| arranges(it) && it.key != default.key && it.is_about(topic, Some(channel)))
             })
     }
 
     /// Those that name a topic, and those with a `*` that may match it.
-    fn of_operators(&self, topic: &str) -> impl Iterator<Item = &Entry> + use<'_> {
-        let (few, places) = match &*self.general {
-            all if all.len() <= FEW => (all, Vec::new()),
-            _ => (&[][..], self.prefixes.places_for(topic)),
+    fn of_operators(&self, topic: &str, channels: Channels<'_>) -> impl Iterator<Item = &Entry> + use<'_> {
+        let found = match self.general_count {
+            ..=FEW => Vec::new(),
+            _ => by_rank(self.general.candidates(topic, channels)),
         };
-        let mut general = few.iter().chain(places.into_iter().map(|place| &self.general[place])).peekable();
+        let mut general = self.few.iter().chain(found.into_iter().flatten()).peekable();
         let mut named = self.naming(topic).iter().peekable();
         // `orders*/billing` comes before `orders/*`, so the two lists interleave.
         iter::from_fn(move || match (named.peek(), general.peek()) {
@@ -211,6 +206,18 @@ pub fn named_topic(pattern: &str) -> Option<&str> {
     pattern.split('/').next().filter(|topic| !topic.contains('*'))
 }
 
+/// What the policies that are replaced together have in common: the topic that their patterns name, or else the very pattern.
+pub fn group_of(pattern: &str) -> &str {
+    named_topic(pattern).unwrap_or(pattern)
+}
+
+/// Put the lists of some patterns in the order in which they decide.
+fn by_rank<'a>(lists: impl Iterator<Item = &'a Arc<[Entry]>>) -> Vec<&'a [Entry]> {
+    let mut lists = Vec::from_iter(lists.map(|entries| &**entries));
+    lists.sort_by_key(|&entries| entries.first().map(|(policy, _)| policy.rank()));
+    lists
+}
+
 /// Those of `policies` that this version understands.
 fn ranked(policies: Vec<Policy>) -> Arc<[Entry]> {
     let parsed = policies.into_iter().filter_map(|policy| policy.parse().ok().map(|value| (policy, value)));
@@ -221,32 +228,50 @@ fn ranked(policies: Vec<Policy>) -> Arc<[Entry]> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::{collection::btree_set, prelude::*};
+    use proptest::{collection::vec, prelude::*};
 
     use super::*;
+    use crate::tests::policy;
 
     #[test]
-    fn the_patterns_of_other_teams_are_not_tried() {
-        let quota =
-            |team| Policy { pattern: format!("team{team}.*"), key: "quota".into(), value: "1GiB".into() };
-        assert_eq!(Index::new((0..200).map(quota)).candidates("team17.orders").count(), 1);
+    fn the_patterns_of_other_teams_and_services_are_not_tried() {
+        let tried = |written: &str, topic, channel: Option<&str>| {
+            let all = (0..200).map(|number| policy(&written.replace('N', &number.to_string())));
+            Index::new(all).candidates(topic, channel.into()).count()
+        };
+        assert_eq!(tried("teamN.* quota 1GiB", "team17.orders", None), 1);
+        assert_eq!(tried("*.teamN quota 1GiB", "orders.team17", None), 1);
+        assert_eq!(tried("teamN.*.orders/billing lease 1s", "team17.eu.orders", Some("billing")), 1);
+        assert_eq!(tried("*/serviceN lease 1s", "orders", Some("service17")), 1);
+        assert_eq!(tried("*/serviceN.* lease 1s", "orders", Some("service17.eu")), 1);
+        assert_eq!(tried("*/serviceN lease 1s", "orders", None), 0);
     }
 
     proptest! {
         #[test]
-        fn candidates_come_in_the_order_of_a_list_of_all(patterns in btree_set("[ab*]{1,3}/[c*]{1,2}", 0..40), topic in "[ab]{1,2}") {
-            let policy = |pattern: &String| Policy { pattern: pattern.clone(), key: "lease".into(), value: "1s".into() };
-            let matching = |entries: &mut dyn Iterator<Item = &Entry>| {
-                Vec::from_iter(entries.filter(|(it, _)| it.matches_topic(&topic)).map(|(it, _)| it.pattern.clone()))
-            };
-            let expected = matching(&mut ranked(patterns.iter().map(policy).collect()).iter());
-            prop_assert_eq!(&matching(&mut Index::new(patterns.iter().map(policy)).candidates(&topic)), &expected);
+        fn after_any_changes_candidates_come_in_the_order_of_a_list_of_all(
+            changes in vec(("[ab*]{1,3}(/[cd*]{1,2})?", prop::bool::weighted(0.7)), 0..60),
+            topic in "[ab]{1,3}",
+            channel in prop::option::of("[cd]{1,2}"),
+        ) {
+            let (mut index, mut all) = (Index::default(), BTreeMap::new());
+            for (pattern, is_set) in &changes {
+                let key = if pattern.contains('/') { "lease" } else { "keep" };
+                all.insert(pattern, is_set.then(|| policy(&format!("{pattern} {key} 1s"))));
+                let (all, group) = (|| all.values().flatten().cloned(), group_of(pattern));
+                index.replace(group, all().filter(|it| group_of(&it.pattern) == group).collect());
 
-            let (own, others): (Vec<_>, Vec<_>) =
-                patterns.iter().map(policy).partition(|it| named_topic(&it.pattern) == Some(&topic));
-            let mut changed = Index::new(others.into_iter());
-            changed.replace(&topic, own);
-            prop_assert_eq!(&matching(&mut changed.candidates(&topic)), &expected);
+                let list = ranked(all().collect());
+                let is_about = |(it, _): &&Entry| it.is_about(&topic, channel.as_deref());
+                let is_within = |(it, _): &&Entry| it.matches_topic(&topic);
+                for index in [&index, &Index::new(all())] {
+                    let found = index.candidates(&topic, channel.as_deref().into());
+                    prop_assert!(found.filter(is_about).eq(list.iter().filter(is_about)));
+                    let found = index.candidates(&topic, Channels::Any);
+                    prop_assert!(found.filter(is_within).eq(list.iter().filter(is_within)));
+                    prop_assert_eq!(index.within(&topic).filter(is_within).count(), list.iter().filter(is_within).count());
+                }
+            }
         }
     }
 }

@@ -3,7 +3,12 @@
 //! Reading stops at the key. Neither a long nor a deep body costs more than the way there, and what stands behind the key
 //! does not matter.
 
-use std::{borrow::Cow, fmt};
+use std::{
+    borrow::Cow,
+    fmt,
+    hash::{Hash, Hasher},
+    ops::{Deref, Range},
+};
 
 use bruit_wire::nsq::{Content, is_header_name};
 use memchr::memmem;
@@ -12,6 +17,7 @@ use serde::{
     de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
 use serde_json::value::RawValue;
+use siphasher::sip::SipHasher13;
 
 /// Where the key of a message is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,10 +26,61 @@ pub enum Key {
     Body,
     /// The header with this name.
     Header(String),
-    /// Where a JSON pointer leads: the names on the way.
-    Json(Vec<String>),
+    /// Where a JSON pointer leads.
+    Json(Pointer),
     /// What stands before the first occurrence of this text.
     UpTo(String),
+}
+
+/// The names on the way to a value in a JSON document.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pointer {
+    names: Vec<String>,
+    fingerprint: u64,
+}
+
+/// A message whose keys can be read. One that many read can spare them the parsing.
+pub trait Keyed<'a>: Copy {
+    fn content(self) -> Content<'a>;
+
+    /// Where in the body the value stands that a pointer leads to. The range is empty if there is none.
+    fn find(self, pointer: &Pointer) -> Range<usize>;
+}
+
+impl<'a, T: Into<Content<'a>> + Copy> Keyed<'a> for T {
+    fn content(self) -> Content<'a> {
+        self.into()
+    }
+
+    fn find(self, pointer: &Pointer) -> Range<usize> {
+        let body = self.content().body;
+        let place = |raw: &str| {
+            let start = body.element_offset(raw.as_bytes().first()?)?;
+            Some(start..start + raw.len())
+        };
+        json_at(body, pointer).and_then(place).unwrap_or_default()
+    }
+}
+
+impl Pointer {
+    fn new(names: Vec<String>) -> Self {
+        let mut hasher = SipHasher13::new();
+        names.hash(&mut hasher);
+        Self { names, fingerprint: hasher.finish() }
+    }
+
+    /// The same number for equal pointers, within one process.
+    pub const fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+}
+
+impl Deref for Pointer {
+    type Target = [String];
+
+    fn deref(&self) -> &[String] {
+        &self.names
+    }
 }
 
 impl Key {
@@ -39,14 +96,19 @@ impl Key {
             return (!end.is_empty()).then(|| Self::UpTo(end.to_owned()));
         }
         let names = text.strip_prefix("json:/")?.split('/');
-        Some(Self::Json(names.map(|name| name.replace("~1", "/").replace("~0", "~")).collect()))
+        Some(Self::Json(Pointer::new(names.map(|name| name.replace("~1", "/").replace("~0", "~")).collect())))
+    }
+
+    /// Whether a body has to be parsed for it.
+    pub const fn is_json(&self) -> bool {
+        matches!(self, Self::Json(_))
     }
 
     /// The key of a message. `None` if it has none: nothing is there, the body is not JSON up to there, or has something
     /// other than a text, a number, `true` or `false`.
-    pub fn read<'a>(&self, content: impl Into<Content<'a>>) -> Option<Cow<'a, [u8]>> {
-        let Content { headers, body } = content.into();
-        let names = match self {
+    pub fn read<'a>(&self, message: impl Keyed<'a>) -> Option<Cow<'a, [u8]>> {
+        let Content { headers, body } = message.content();
+        let pointer = match self {
             Self::Header(name) => return headers.get(name).map(Cow::from),
             Self::Body => return Some(body.into()),
             Self::UpTo(end) => {
@@ -57,13 +119,13 @@ impl Key {
                 };
                 return at.map(|at| body[..at].into());
             }
-            Self::Json(names) => names,
+            Self::Json(pointer) => pointer,
         };
-        let raw = json_at(body, names)?;
-        match raw.as_bytes() {
+        let raw = body.get(message.find(pointer))?;
+        match raw {
             [b'"', text @ .., b'"'] if !text.contains(&b'\\') => Some(text.into()),
-            [b'"', ..] => serde_json::from_str(raw).ok().map(|text: String| text.into_bytes().into()),
-            [b'{' | b'[' | b'n', ..] => None,
+            [b'"', ..] => serde_json::from_slice(raw).ok().map(|text: String| text.into_bytes().into()),
+            [] | [b'{' | b'[' | b'n', ..] => None,
             plain => Some(plain.into()),
         }
     }

@@ -3,10 +3,14 @@
 use std::sync::Arc;
 
 use bruit_journal::matches;
-use bruit_wire::nsq::Content;
 use siphasher::sip::SipHasher13;
 
-use super::{Policies, Policy, Value, doubts, index::Entry, key::Key};
+use super::{
+    Policies, Policy, Value, doubts,
+    index::Entry,
+    key::{Key, Keyed},
+    patterns::Channels,
+};
 
 /// How a channel's filter with several conditions is written: `either A || B`.
 pub(super) const EITHER: &str = "either ";
@@ -58,9 +62,8 @@ impl Only {
         values.iter().all(|value| !value.is_empty()).then(|| Self::new(key, values, are_patterns))
     }
 
-    pub fn fits<'a>(&self, content: impl Into<Content<'a>>) -> bool {
-        let content = content.into();
-        let is_met = |it: &Self| it.key.read(content).is_some_and(|key| it.accepts(&key));
+    pub fn fits<'a>(&self, message: impl Keyed<'a>) -> bool {
+        let is_met = |it: &Self| it.key.read(message).is_some_and(|key| it.accepts(&key));
         is_met(self) || self.others.iter().any(is_met)
     }
 
@@ -88,6 +91,11 @@ impl Only {
         doubts::hint(&self.key, &self.values, self.are_patterns)
     }
 
+    /// Whether it parses bodies.
+    pub fn reads_json(&self) -> bool {
+        self.key.is_json() || self.others.iter().any(Self::reads_json)
+    }
+
     /// Whether it looks at a header.
     pub const fn needs_headers(&self) -> bool {
         self.needs_headers
@@ -108,10 +116,15 @@ impl Order {
     }
 
     /// The same number for all messages with one key. `None` if a message has no key, and so needs to wait for none.
-    pub fn key_hash<'a>(&self, content: impl Into<Content<'a>>) -> Option<u64> {
+    pub fn key_hash<'a>(&self, message: impl Keyed<'a>) -> Option<u64> {
         let Some(key) = &self.0 else { return Some(0) };
         // Nodes tell each other these numbers, so the function has to stay the same.
-        Some(SipHasher13::new().hash(&key.read(content)?))
+        Some(SipHasher13::new().hash(&key.read(message)?))
+    }
+
+    /// Whether it parses bodies.
+    pub fn reads_json(&self) -> bool {
+        self.0.as_ref().is_some_and(Key::is_json)
     }
 
     /// Whether all messages have the same key.
@@ -167,7 +180,12 @@ impl Policies {
         };
         match topics.contains('*') {
             true => self.index.all().filter(is_filter).map(|(policy, _)| policy).collect(),
-            false => self.index.candidates(topics).filter(is_filter).map(|(policy, _)| policy).collect(),
+            false => self
+                .index
+                .candidates(topics, Channels::Any)
+                .filter(is_filter)
+                .map(|(policy, _)| policy)
+                .collect(),
         }
     }
 }

@@ -269,7 +269,7 @@ impl Policies {
         pick: impl Fn(&'a Value) -> Option<T>,
     ) -> Option<T> {
         self.index
-            .candidates(topic)
+            .candidates(topic, channel.into())
             .find_map(|(policy, value)| pick(value).filter(|_| policy.is_about(topic, channel)))
     }
 

@@ -20,6 +20,7 @@ mod key;
 mod keyed;
 mod kinds;
 pub mod moves;
+mod patterns;
 mod quota;
 mod retries;
 mod routes;
@@ -27,6 +28,7 @@ mod sort;
 pub mod standing;
 mod strictness;
 mod throttle;
+mod touched;
 mod trial;
 mod unattended;
 mod written;
@@ -43,6 +45,7 @@ use self::{
     bounds::Then,
     index::Index,
     kinds::{COPIES_MAX, KINDS, Value},
+    patterns::Channels,
 };
 
 pub use self::{
@@ -53,8 +56,8 @@ pub use self::{
     declared::{DECLARABLE, default_key, plain_key},
     deduplication::Dedupe,
     home::{Gate, Gates, HOME, HomeRule, Implied, SQS_DEDUPE, SQS_GROUP, SQS_HOME},
-    index::named_topic,
-    key::{Key, json_at},
+    index::{group_of, named_topic},
+    key::{Key, Keyed, Pointer, json_at},
     keyed::{Only, Order},
     kinds::{Kind, Trait},
     quota::{QUOTA, Quota},
@@ -66,6 +69,7 @@ pub use self::{
     sort::{ARRANGEMENTS, Sort},
     strictness::{is_part_of, is_stricter, widened},
     throttle::{Rate, Throttle},
+    touched::Touched,
     trial::Trial,
     unattended::{UNCLAIMED, UNUSED},
 };
@@ -116,7 +120,7 @@ pub struct Policies {
     keeps_all: bool,
     most_copies: usize,
     have_bounds: bool,
-    /// Shared with the policies that these were [made from](Self::with_topics), unless what replicas keep has changed.
+    /// Shared with the policies that these were [made from](Self::with_groups), unless what replicas keep has changed.
     copying: Arc<()>,
     /// By topic. They are the mesh's state, and no user's wish.
     gates: SharedMap<Arc<str>, Arc<Gates>>,
@@ -226,19 +230,18 @@ impl Policies {
         Self::summed_up(Index::new(policies), false, Arc::default())
     }
 
-    /// The same policies, with new ones in the place of all that name these topics. This parses no others again.
+    /// The same policies, with new ones in the place of all of these [groups](group_of). This parses no others again.
     #[must_use]
-    pub fn with_topics<'a>(&self, changed: impl Iterator<Item = (&'a str, Vec<Policy>)>) -> Self {
-        fn about_copies<'a>(index: &'a Index, topic: &str) -> impl Iterator<Item = &'a Value> {
-            let values = index.naming(topic).iter().chain(index.declared(topic)).map(|(_, value)| value);
-            values.filter(|value| {
+    pub fn with_groups<'a>(&self, changed: impl Iterator<Item = (&'a str, Vec<Policy>)>) -> Self {
+        fn about_copies<'a>(index: &'a Index, group: &str) -> impl Iterator<Item = &'a Value> {
+            index.group(group).map(|(_, value)| value).filter(|value| {
                 matches!(value, Value::Keep(_) | Value::Copies(_) | Value::Home(_) | Value::Dedupe(_))
             })
         }
         let (mut index, mut copying) = (self.index.clone(), Arc::clone(&self.copying));
-        for (topic, policies) in changed {
-            index.replace(topic, policies);
-            if !about_copies(&index, topic).eq(about_copies(&self.index, topic)) {
+        for (group, policies) in changed {
+            index.replace(group, policies);
+            if !about_copies(&index, group).eq(about_copies(&self.index, group)) {
                 copying = Arc::default();
             }
         }
@@ -277,7 +280,7 @@ impl Policies {
     pub fn about(&self, topic: &str, channel: Option<&str>) -> Vec<&Policy> {
         let about = self
             .index
-            .candidates(topic)
+            .candidates(topic, channel.into())
             .map(|(policy, _)| policy)
             .filter(|policy| policy.is_about(topic, channel));
         let mut about: Vec<&Policy> = about.collect();
@@ -304,7 +307,7 @@ impl Policies {
 
     /// The topic's policy `keep`, whatever is retained beyond it.
     pub fn written_keep(&self, topic: &str) -> Option<Keep> {
-        self.index.candidates(topic).find_map(|(policy, value)| match value {
+        self.index.candidates(topic, Channels::None).find_map(|(policy, value)| match value {
             Value::Keep(_) if topic == EVENTS && policy.pattern != EVENTS => None,
             Value::Keep(keep) if policy.is_about(topic, None) => Some(*keep),
             _ => None,

@@ -2,7 +2,7 @@
 
 use bruit_wire::amqp::as_ordinary;
 
-use super::{ERRORS, EVENTS, Policies, Value};
+use super::{ERRORS, EVENTS, Policies, Value, patterns::Channels};
 
 pub const QUOTA: &str = "quota";
 
@@ -31,7 +31,7 @@ impl Policies {
 
     fn quotas_matching<'a, 't>(&'a self, topic: &'t str) -> impl Iterator<Item = Quota<'a>> + use<'a, 't> {
         let may_have = !self.index.quotas.is_empty() && ![EVENTS, ERRORS].contains(&topic);
-        let candidates = may_have.then(|| self.index.candidates(topic)).into_iter().flatten();
+        let candidates = may_have.then(|| self.index.candidates(topic, Channels::None)).into_iter().flatten();
         candidates.filter_map(move |(policy, value)| match value {
             Value::Quota(limit) if policy.is_about(topic, None) => {
                 Some(Quota { pattern: &policy.pattern, limit: *limit })
@@ -61,7 +61,7 @@ mod tests {
         }
 
         for (own, expected) in [(vec![quota("data.x", "9B")], vec![3, 2, 9]), (vec![], vec![3, 2])] {
-            let changed = policies.with_topics([("data.x", own)].into_iter());
+            let changed = policies.with_groups([("data.x", own)].into_iter());
             assert_eq!(Vec::from_iter(changed.quotas().map(|it| it.limit)), expected);
         }
     }

@@ -25,6 +25,7 @@ use super::{
     ERRORS, EVENTS, Only, Policies, Policy, Value,
     amqp::{BOUND, Binding},
     doubts,
+    patterns::Channels,
 };
 
 pub(super) use self::table::Table;
@@ -246,7 +247,7 @@ impl Policies {
         if Kind::of(topic) == Some(Kind::Exchange) {
             return false;
         }
-        let decided = self.index.candidates(topic).find_map(|(policy, value)| match value {
+        let decided = self.index.candidates(topic, Channels::None).find_map(|(policy, value)| match value {
             Value::Store(stores) if is_source(&policy.pattern, topic) => Some(*stores),
             _ => None,
         });
@@ -255,10 +256,11 @@ impl Policies {
 
     /// The topic to which a channel's dead letters move. They never return to their own, where every channel would get them again.
     pub fn dead_to(&self, topic: &str, channel: &str) -> Option<&TopicName> {
-        let target = self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::DeadTo(target) if policy.is_about(topic, Some(channel)) => Some(target),
-            _ => None,
-        });
+        let target =
+            self.index.candidates(topic, Channels::One(channel)).find_map(|(policy, value)| match value {
+                Value::DeadTo(target) if policy.is_about(topic, Some(channel)) => Some(target),
+                _ => None,
+            });
         target.filter(|target| target.as_str() != topic)
     }
 }

@@ -5,9 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use bruit_wire::nsq::Content;
-
-use super::{Key, Policies, Value};
+use super::{Key, Keyed, Policies, Value, patterns::Channels};
 
 /// The policies of which a channel can follow only one. Where patterns bring several together, the first one here holds.
 pub const ARRANGEMENTS: [&str; 3] = ["order", "priority", "fair"];
@@ -31,8 +29,8 @@ impl Sort {
 
     /// The same number for all messages that are alike, and a higher one for a higher priority. It is 0 for a message without the
     /// key, and for the priority 0 or one that is no number.
-    pub fn class(&self, content: Content<'_>) -> i64 {
-        let Some(key) = self.key().read(content) else { return 0 };
+    pub fn class<'a>(&self, message: impl Keyed<'a>) -> i64 {
+        let Some(key) = self.key().read(message) else { return 0 };
         if let Self::Fair(_) = self {
             let mut hasher = DefaultHasher::new();
             hasher.write(&key);
@@ -50,10 +48,11 @@ pub(super) fn number(key: &[u8]) -> Option<f64> {
 impl Policies {
     /// How a channel sorts its messages. An ordered one does not.
     pub fn sort(&self, topic: &str, channel: &str) -> Option<Arc<Sort>> {
-        let sorts = self.index.candidates(topic).filter_map(|(policy, value)| match value {
-            Value::Sort(sort) if policy.is_about(topic, Some(channel)) => Some(sort),
-            _ => None,
-        });
+        let sorts =
+            self.index.candidates(topic, Channels::One(channel)).filter_map(|(policy, value)| match value {
+                Value::Sort(sort) if policy.is_about(topic, Some(channel)) => Some(sort),
+                _ => None,
+            });
         let first = sorts.min_by_key(|sort| matches!(***sort, Sort::Fair(_)))?;
         self.order(topic, channel).is_none().then(|| Arc::clone(first))
     }
@@ -66,7 +65,7 @@ mod tests {
     #[test]
     fn priorities_rise_with_their_numbers_and_anything_else_counts_as_zero() {
         let sort = Sort::Priority(Key::UpTo("|".to_owned()));
-        let class = |body: &str| sort.class(body.as_bytes().into());
+        let class = |body: &str| sort.class(body.as_bytes());
         let rising =
             ["-1e9|", "-2|", "-0.5|", "0|", "0.5|", "1|", " 2 |", "10|", "1700000000000|"].map(class);
         assert!(rising.is_sorted_by(|lower, higher| lower < higher), "{rising:?}");

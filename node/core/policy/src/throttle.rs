@@ -1,6 +1,6 @@
 //! How fast a channel may deliver, and how many of its messages may be in flight, in the whole mesh. Pure.
 
-use super::{Policies, Value, span};
+use super::{Policies, Value, patterns::Channels, span};
 
 /// The highest count that either policy may name.
 const COUNT_MAX: u64 = 1_000_000_000;
@@ -50,7 +50,7 @@ impl Throttle {
 impl Policies {
     pub fn throttle(&self, topic: &str, channel: &str) -> Option<Throttle> {
         let (mut rate, mut concurrency) = (None, None);
-        for (policy, value) in self.index.candidates(topic) {
+        for (policy, value) in self.index.candidates(topic, Channels::One(channel)) {
             match value {
                 Value::Rate(it) if policy.is_about(topic, Some(channel)) => rate = rate.or(Some(*it)),
                 Value::Concurrency(it) if policy.is_about(topic, Some(channel)) => {

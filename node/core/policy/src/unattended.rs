@@ -43,7 +43,7 @@ impl Policies {
     /// Whether a channel's `unused`, or else the topic's `unclaimed`, comes from a pattern that does not name the topic.
     pub fn has_wide_limit(&self, topic: &str, channel: Option<&str>) -> bool {
         let key = if channel.is_some() { UNUSED } else { UNCLAIMED };
-        let mut candidates = self.index.candidates(topic).map(|(policy, _)| policy);
+        let mut candidates = self.index.candidates(topic, channel.into()).map(|(policy, _)| policy);
         let deciding = candidates.find(|policy| policy.key == key && policy.is_about(topic, channel));
         deciding.is_some_and(|policy| named_topic(&policy.pattern).is_none())
     }
@@ -93,7 +93,7 @@ mod tests {
         assert_eq!(["audit", "c.dead", "c#ephemeral"].map(|it| policies.unused("t", it)), [None; 3]);
         assert_eq!(["t", "u"].map(|it| policies.unclaimed(it)), [None, Some(2000)]);
 
-        let changed = policies.with_topics([("t", vec![policy("t/audit unused off")])].into_iter());
+        let changed = policies.with_groups([("t", vec![policy("t/audit unused off")])].into_iter());
         assert!(policies.have_unused() && !changed.have_unused() && changed.have_unclaimed());
     }
 
@@ -111,7 +111,7 @@ mod tests {
             [true, false, true]
         );
         assert_eq!(
-            policies.with_topics([("a", vec![])].into_iter()).dead_letter_sources("failed").count(),
+            policies.with_groups([("a", vec![])].into_iter()).dead_letter_sources("failed").count(),
             0
         );
     }

@@ -130,7 +130,7 @@ impl Replication {
         if lacking == 0 || !policies.keeps_all() {
             return lacking;
         }
-        let policies = policies.with_topics(std::iter::empty()).keeping_all(false);
+        let policies = policies.with_groups(std::iter::empty()).keeping_all(false);
         let topics =
             self.broker.topics().filter(|it| !it.is_private()).chain(self.broker.failovers().topics());
         let kept = topics.filter(|it| !it.is_reserved() && policies.history(it.name().as_str()).is_some());

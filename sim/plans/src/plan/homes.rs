@@ -64,7 +64,7 @@ impl Plan {
         let all = Policies::new(policies.iter().cloned()).with_channels([(topic, channels)].into_iter());
         let has_home = |config: &&bruit_broker::ReplicationConfig| {
             let rule = HomeRule { implied, copies: config.copies, uncopied: config.uncopied.clone() };
-            all.with_topics(std::iter::empty()).with_home_rule(Arc::new(rule)).has_home(topic)
+            all.with_groups(std::iter::empty()).with_home_rule(Arc::new(rule)).has_home(topic)
         };
         configs.iter().map(has_home).collect()
     }

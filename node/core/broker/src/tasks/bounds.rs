@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_env::exit::Exiting;
-use bruit_policy::{Keep, Policies, Policy, bounds::Then, standing::PolicyTrust};
+use bruit_policy::{Keep, Policies, Policy, Touched, bounds::Then, standing::PolicyTrust};
 use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -166,8 +166,8 @@ impl Broker {
         Some(sifted)
     }
 
-    /// What `topics` would lose at once if `policies` replaced the current ones.
-    pub async fn losses(&self, topics: &[Arc<Topic>], policies: &Policies) -> Vec<Loss> {
+    /// What `topics` would lose at once if `policies` replaced the current ones, from which they differ only for what is `touched`.
+    pub async fn losses(&self, topics: &[Arc<Topic>], touched: &Touched, policies: &Policies) -> Vec<Loss> {
         let now = self.shared().policies();
         let mut losses = Vec::new();
         for topic in topics {
@@ -185,7 +185,7 @@ impl Broker {
             } else if before != after {
                 note(None, topic.history_between(before, after).await, Then::Drop);
             }
-            for channel in topic.channels() {
+            for channel in topic.touched_channels(touched) {
                 let bounds = channel.bounds(policies);
                 if bounds == channel.bounds(&now) {
                     continue;

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bruit_env::AlignedBuf;
 use bruit_journal::{NewRecord, Span};
-use bruit_policy::{Policies, Policy};
+use bruit_policy::{Policies, Policy, Touched};
 
 use super::{
     Consumer, Fixture,
@@ -69,6 +69,30 @@ async fn a_message_that_fails_too_often_is_a_dead_letter_and_can_be_tried_again(
     let mut both = consumer.consume(2).await;
     both.sort_unstable();
     assert_eq!(both, ["bad", "good"]);
+}
+
+#[tokio::test]
+async fn a_change_of_policies_revisits_only_the_touched_channels_and_their_dead_letters() {
+    let node = Fixture::start(Limits::default()).await;
+    let [topic, other] = ["t", "u"].map(|name| node.topic(name));
+    let consumers =
+        [(&topic, "c"), (&topic, "d"), (&other, "c")].map(|(topic, name)| node.consumer(topic, name));
+    follow(&node, &[("t/c", "max-attempts", "1")]);
+    node.publish(&topic, &["bad"]).await;
+    fail(&consumers[0], 1).await;
+    wait_for(|| node.broker.dead_letters().waiting().len() == 1).await;
+
+    // The policy is for all channels, so it shows which of them have been revisited.
+    let revisited = |pattern| {
+        let bound = Policy { pattern: "*/*".into(), key: "max-depth".into(), value: "9 drop".into() };
+        node.broker.change_policies(|_| (Policies::new([bound].into_iter()), Touched::of([pattern])));
+        consumers.each_ref().map(|it| it.channel.has_bounds())
+    };
+    assert_eq!(revisited("u*/d"), [false; 3]);
+    let seen = node.broker.dead_letters().news();
+    assert_eq!(revisited("*/c"), [true, false, true]);
+    assert!(node.broker.dead_letters().news() > seen, "they may have somewhere to go now");
+    assert_eq!(revisited("t"), [true; 3]);
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Private topics.
 
 use bruit_journal::Durability;
-use bruit_policy::{Policies, Policy};
+use bruit_policy::{Policies, Policy, Touched};
 use bruit_wire::amqp;
 
 use super::*;
@@ -56,7 +56,7 @@ async fn its_policies_outlast_those_of_the_mesh_and_go_with_it() {
     assert_eq!([queue.as_str(), "other"].map(attempts), [3, 9]);
     for changed in [TopicName::new("other").unwrap(), queue.clone()] {
         let policies = [(changed.as_str(), max_attempts(&changed, "5"))];
-        broker.set_policies_of([changed.as_str()].into_iter(), |it| it.with_topics(policies.into_iter()));
+        broker.change_policies(|it| (it.with_groups(policies.into_iter()), Touched::of([changed.as_str()])));
         assert_eq!([queue.as_str(), "other"].map(attempts), [3, 5]);
     }
 

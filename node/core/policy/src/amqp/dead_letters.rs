@@ -77,7 +77,7 @@ mod tests {
         assert_eq!([("amqp", "failed"), ("c", "failed"), ("amqp", "sound")].map(moves), [true, false, false]);
         for changed in ["a", "amq.x.more"] {
             assert_eq!(
-                policies.with_topics([(changed, vec![])].into_iter()).dead_letter_sources("failed").count(),
+                policies.with_groups([(changed, vec![])].into_iter()).dead_letter_sources("failed").count(),
                 0
             );
         }

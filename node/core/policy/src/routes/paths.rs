@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bruit_wire::TopicName;
 
 use super::{DEAD_TO, Route, is_source};
-use crate::{Policies, Policy, Value};
+use crate::{Policies, Policy, Value, patterns::Channels};
 
 impl Policies {
     /// The other topics to which routes lead from one, also by way of others.
@@ -37,10 +37,11 @@ impl Policies {
                 return Some(path.into_iter().cloned().collect());
             }
             let routed = self.index.routes.leaving(here).map(|route| (&route.target, has_move));
-            let moved = self.index.candidates(here).filter_map(|(policy, value)| match value {
-                Value::DeadTo(target) if policy.matches_topic(here) => Some((target, true)),
-                _ => None,
-            });
+            let moved =
+                self.index.candidates(here, Channels::Any).filter_map(|(policy, value)| match value {
+                    Value::DeadTo(target) if policy.matches_topic(here) => Some((target, true)),
+                    _ => None,
+                });
             for (next, has_move) in routed.chain(moved) {
                 if next.as_str() != here && visited.insert((next, has_move)) {
                     paths.push_back(([&path[..], &[next]].concat(), has_move));

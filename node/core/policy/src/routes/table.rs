@@ -8,7 +8,12 @@ use std::{collections::BTreeMap, sync::Arc};
 use bruit_wire::{SharedMap, TopicName, nsq::Content};
 
 use super::{Route, When, conditions, globs::Globs, is_source};
-use crate::{Key, Only, Policies, Policy, amqp::Bindings};
+use crate::{
+    Key, Only, Policies, Policy,
+    amqp::Bindings,
+    named_topic,
+    patterns::{Channels, Patterns},
+};
 
 /// Most topics that one message may reach.
 pub const TARGETS_MAX: usize = 10_000;
@@ -23,12 +28,12 @@ pub enum TooWide {
     Bytes,
 }
 
-/// All routes. Parts are shared, so a copy for one changed topic is cheap.
+/// All routes. Parts are shared, so a copy for one changed source is cheap.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Table {
     named: SharedMap<Arc<str>, Arc<Junction>>,
     /// Those with a `*` in their source.
-    general: Arc<Globs<Junction>>,
+    general: Patterns<Arc<Junction>>,
 }
 
 /// The routes with one source.
@@ -59,23 +64,13 @@ pub struct Reached<'a> {
 }
 
 impl Table {
-    /// A table of the routes among `policies` whose sources have a `*`.
-    pub(crate) fn new(policies: Vec<Policy>) -> Self {
-        let mut by_source = BTreeMap::<String, Vec<Policy>>::new();
-        policies
-            .into_iter()
-            .for_each(|policy| by_source.entry(policy.pattern.clone()).or_default().push(policy));
-        let mut general = Globs::default();
-        for (source, policies) in by_source {
-            general.add(&source, true, Junction::new(&source, &policies));
-        }
-        Self { named: SharedMap::default(), general: Arc::new(general) }
-    }
-
-    /// Replace the routes that name a topic as their source.
-    pub(crate) fn replace(&mut self, topic: &str, policies: &[Policy]) {
-        self.named
-            .set(topic.into(), (!policies.is_empty()).then(|| Arc::new(Junction::new(topic, policies))));
+    /// Replace the routes of a source.
+    pub(crate) fn replace(&mut self, source: &str, policies: &[Policy]) {
+        let junction = (!policies.is_empty()).then(|| Arc::new(Junction::new(source, policies)));
+        match named_topic(source) {
+            Some(topic) => self.named.set(topic.into(), junction),
+            None => self.general.set(source, junction),
+        };
     }
 
     /// Whether any route leads away from a topic.
@@ -95,8 +90,8 @@ impl Table {
 
     fn junctions<'a, 't>(&'a self, topic: &'t str) -> impl Iterator<Item = &'a Junction> + use<'a, 't> {
         let general =
-            self.general.candidates(topic.as_bytes()).filter(move |it| is_source(&it.source, topic));
-        self.named.get(topic).map(|junction| &**junction).into_iter().chain(general)
+            self.general.candidates(topic, Channels::None).filter(move |it| is_source(&it.source, topic));
+        self.named.get(topic).into_iter().chain(general).map(|junction| &**junction)
     }
 
     fn reach<'a>(&'a self, topic: &'a TopicName, by: Option<&'a Route>, stores: bool) -> Reached<'a> {
@@ -301,7 +296,7 @@ mod tests {
             ["a route:b all", "b route:c all", "c route:a all", "c route:b all"].into_iter().map(policy),
         );
         assert_eq!(reached(&policies, "a", &["x", "y"]).unwrap(), ["b [0, 1]", "c [0, 1]"]);
-        let without = policies.with_topics([("b", Vec::new())].into_iter());
+        let without = policies.with_groups([("b", Vec::new())].into_iter());
         assert_eq!(reached(&without, "a", &["x"]).unwrap(), ["b [0]"]);
     }
 

@@ -9,9 +9,10 @@ use std::{
 use bruit_broker::Broker;
 use bruit_config::Config;
 use bruit_env::exit::Exiting;
-use bruit_gossip::{Mesh, Now, PolicyEdit, Step, View};
+use bruit_gossip::{Mesh, Name, Now, PolicyEdit, Step, View};
 use bruit_policy::{
-    Gates, HomeRule, Implied, Policies, Policy, glob_for, is_stricter, named_topic, plain_key,
+    ARRANGEMENTS, Gates, HomeRule, Implied, Policies, Policy, SQS_HOME, Touched, glob_for, group_of,
+    is_stricter, named_topic, plain_key,
 };
 use bruit_wire::{ChannelName, TopicName};
 use tokio::time::timeout;
@@ -70,18 +71,22 @@ pub enum Unset {
 pub(crate) fn apply(membership: &Membership, broker: &Broker, configured: &[Policy]) -> Arc<View> {
     let view = membership.core.view();
     let is_provisional = membership.lateness(|it, now| it.is_provisional(now));
-    let gates = view.homes().map(|(topic, _)| (topic.as_str(), gates_of(&view, topic.as_str())));
-    let policies = Policies::new(of(&view, configured)).keeping_all(is_provisional).with_gates(gates);
-
-    let (config, topics) = (broker.commits().outbox.config(), view.topics());
+    let config = broker.commits().outbox.config();
     let rule = HomeRule {
         implied: implied(membership, &view),
         copies: config.copies,
         uncopied: config.uncopied.clone(),
     };
-    let channels = topics.iter().map(|topic| (topic.as_str(), view.lasting_channels(topic.as_str())));
-    broker.set_policies(policies.with_home_rule(Arc::new(rule)).with_channels(channels));
+    broker.set_policies(built(&view, configured).keeping_all(is_provisional).with_home_rule(Arc::new(rule)));
     view
+}
+
+/// All that the broker has to follow in a view.
+fn built(view: &View, configured: &[Policy]) -> Policies {
+    let gates = view.homes().map(|(topic, _)| (topic.as_str(), gates_of(view, topic.as_str())));
+    let topics = view.topics();
+    let channels = topics.iter().map(|topic| (topic.as_str(), view.lasting_channels(topic.as_str())));
+    Policies::new(of(view, configured)).with_gates(gates).with_channels(channels)
 }
 
 /// Which topics get a home for their `order` or `dedupe`.
@@ -96,13 +101,6 @@ fn implied(membership: &Membership, view: &View) -> Implied {
         false if is_in_mesh => Implied::Always,
         false => Implied::IfKnown,
     }
-}
-
-/// The topics that have got their first ordered channel since the view `followed`, or lost their last.
-fn reordered<'a>(view: &'a View, followed: &'a View, policies: &Policies) -> BTreeSet<&'a str> {
-    let mut topics = BTreeSet::from_iter(view.topics_differing(followed).map(TopicName::as_str));
-    topics.retain(|it| policies.orders_any(it, &view.lasting_channels(it)) != policies.is_ordered(it));
-    topics
 }
 
 /// Warn of patterns in the settings that match nothing, and that would if they were no regular expressions.
@@ -147,10 +145,14 @@ pub(crate) async fn follow_views(
         let before = broker.policies();
         let is_like = before.keeps_all() == is_provisional
             && before.home_rule().implied == implied(&changes.membership, &view);
-        followed = match is_like.then(|| changed_topics(&view, &followed, &before)).flatten() {
-            Some(topics) if topics.is_empty() => Arc::clone(&view),
-            Some(topics) => apply_to(&topics, &view, broker, configured),
-            None => apply(&changes.membership, broker, configured),
+        followed = if is_like {
+            let news = News::between(&followed, &view, &before);
+            if !news.is_empty() {
+                broker.change_policies(|before| news.applied_to(before, configured));
+            }
+            Arc::clone(&view)
+        } else {
+            apply(&changes.membership, broker, configured)
         };
 
         let timestamp = broker.clock().timestamp();
@@ -167,25 +169,69 @@ pub(crate) async fn follow_views(
     }
 }
 
-/// The topics for which the broker has to follow something else than in the view `followed`. `None` if that may be any.
-fn changed_topics<'a>(view: &'a View, followed: &'a View, before: &Policies) -> Option<BTreeSet<&'a str>> {
-    let differing =
-        if followed.has_policies_of(view) { Vec::new() } else { view.policies_differing(followed) };
-    let others =
-        view.homes_differing(followed).map(TopicName::as_str).chain(reordered(view, followed, before));
-    differing.into_iter().map(|policy| named_topic(&policy.pattern)).chain(others.map(Some)).collect()
+/// What the broker has yet to follow in a view. Thousands of queues may each have their own policies, so the work depends on
+/// what has changed.
+struct News<'a> {
+    view: &'a View,
+    /// Those that were set, changed or unset.
+    policies: Vec<&'a bruit_gossip::Policy>,
+    /// Those whose homes have changed, or whose channels have [reordered](is_reordered) them.
+    topics: BTreeSet<&'a str>,
 }
 
-/// Like [`apply`], if only the homes, channels or own policies of these topics have changed. Thousands of queues may each have their own.
-fn apply_to(topics: &BTreeSet<&str>, view: &Arc<View>, broker: &Broker, configured: &[Policy]) -> Arc<View> {
-    let topics = topics.iter().copied();
-    broker.set_policies_of(topics.clone(), |before| {
-        before
-            .with_topics(topics.clone().map(|topic| (topic, naming(view, configured, topic))))
-            .with_gates(topics.clone().map(|topic| (topic, gates_of(view, topic))))
-            .with_channels(topics.map(|topic| (topic, view.lasting_channels(topic))))
-    });
-    Arc::clone(view)
+impl<'a> News<'a> {
+    /// The broker has the policies `before`, of the view `followed`.
+    fn between(followed: &'a View, view: &'a View, before: &Policies) -> Self {
+        let policies =
+            if followed.has_policies_of(view) { Vec::new() } else { view.policies_differing(followed) };
+        // Only these call for a look at all channels of their topic, which may have thousands.
+        let may_decide = |name: &&Name| {
+            let topic = name.topic.as_str();
+            match name.channel {
+                Some(_) if before.is_ordered(topic) && view.was_made(name) => false,
+                Some(_) => before.orders_any(topic, name.channel.as_slice()),
+                None => view.last_deletion(name) != followed.last_deletion(name),
+            }
+        };
+        let names = view.names_differing(followed).filter(may_decide);
+        let mut topics = BTreeSet::from_iter(names.map(|name| name.topic.as_str()));
+        topics.retain(|topic| is_reordered(view, before, topic));
+        topics.extend(view.homes_differing(followed).map(TopicName::as_str));
+        Self { view, policies, topics }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.policies.is_empty() && self.topics.is_empty()
+    }
+
+    /// The same policies as [`built`] makes, and the queues for which they may differ from those `before`.
+    fn applied_to(&self, before: &Policies, configured: &[Policy]) -> (Policies, Touched) {
+        let view = self.view;
+        let patterns = |is_wanted: fn(&str) -> bool| {
+            self.policies.iter().filter(move |it| is_wanted(&it.key)).map(|it| it.pattern.as_str())
+        };
+        let groups = BTreeSet::from_iter(patterns(|_| true).map(group_of));
+        let after = before.with_groups(groups.into_iter().map(|it| (it, in_group(view, configured, it))));
+
+        // The policy of one channel can give its topic a home, which concerns all channels.
+        let arranged = Touched::of(patterns(|key| ARRANGEMENTS.contains(&plain_key(key))));
+        let known = if arranged.has_unnamed() { view.topics() } else { Vec::new() };
+        let arranged =
+            known.iter().map(TopicName::as_str).filter(|it| arranged.has_part_of(it)).chain(arranged.named());
+        let mut topics = BTreeSet::from_iter(arranged.filter(|topic| is_reordered(view, &after, topic)));
+        topics.extend(patterns(|key| key == SQS_HOME).filter_map(named_topic));
+        topics.extend(&self.topics);
+
+        let after = after
+            .with_gates(topics.iter().map(|topic| (*topic, gates_of(view, topic))))
+            .with_channels(topics.iter().map(|topic| (*topic, view.lasting_channels(topic))));
+        (after, Touched::of(patterns(|_| true).chain(topics)))
+    }
+}
+
+/// Whether a topic has got its first ordered channel since the `policies` were told of its channels, or lost its last.
+fn is_reordered(view: &View, policies: &Policies, topic: &str) -> bool {
+    policies.orders_any(topic, &view.lasting_channels(topic)) != policies.is_ordered(topic)
 }
 
 fn gates_of(view: &View, topic: &str) -> Option<Gates> {
@@ -194,7 +240,8 @@ fn gates_of(view: &View, topic: &str) -> Option<Gates> {
     Some(Gates { term: home.current()?.number, open: home.gates.clone(), replays: replays.collect() })
 }
 
-fn followed(policy: &bruit_gossip::Policy) -> Policy {
+/// A policy of the mesh, as the broker follows it.
+pub fn followed(policy: &bruit_gossip::Policy) -> Policy {
     Policy { pattern: policy.pattern.clone(), key: policy.key.clone(), value: policy.value.clone() }
 }
 
@@ -203,10 +250,11 @@ pub fn of(view: &View, configured: &[Policy]) -> impl Iterator<Item = Policy> {
     view.policies().map(followed).chain(uncovered(view, configured).cloned())
 }
 
-/// Those of them whose pattern names this very topic.
-pub fn naming(view: &View, configured: &[Policy], topic: &str) -> Vec<Policy> {
-    let own = uncovered(view, configured).filter(|own| named_topic(&own.pattern) == Some(topic));
-    view.policies_naming(topic).map(followed).chain(own.cloned()).collect()
+/// Those of them in one [group](group_of).
+pub fn in_group(view: &View, configured: &[Policy], group: &str) -> Vec<Policy> {
+    let own = uncovered(view, configured).filter(|it| group_of(&it.pattern) == group);
+    let shared = view.policies_naming(group).filter(|it| group_of(&it.pattern) == group);
+    shared.map(followed).chain(own.cloned()).collect()
 }
 
 /// Those of the `configured` policies for which the mesh has none with the same pattern and key.
@@ -287,3 +335,6 @@ pub(crate) fn step(mesh: &Mesh, Setting { pattern, key, value }: &Setting) -> Op
         tightens: is_stricter(pattern, key, new, old)?,
     })
 }
+
+#[cfg(test)]
+mod tests;

@@ -103,10 +103,9 @@ impl Queues {
                     && ARRANGEMENTS.contains(&it.key.as_str())
                     && !followed.is_declared(topic, it)
             };
-            let rival = followed.about(topic, Some(channel)).into_iter().find(is_rival);
-            rival
-                .filter(|_| policy.is_about(topic, Some(channel)))
-                .map(|it| (format!("{topic}/{channel}"), it))
+            let others =
+                policy.is_about(topic, Some(channel)).then(|| followed.about(topic, Some(channel)))?;
+            others.into_iter().find(is_rival).map(|it| (format!("{topic}/{channel}"), it))
         };
         // The pattern stands for the channels that are yet to come.
         let own = policy.pattern.split_once('/').and_then(|(topic, channel)| rival_in(topic, channel));

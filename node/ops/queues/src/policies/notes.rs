@@ -3,7 +3,9 @@
 use bruit_cluster::policies;
 use bruit_delivery::dead_letters::dead_letter_channel;
 use bruit_gossip::View;
-use bruit_policy::{DEAD_TO, HOME, Policies, Policy, QUOTA, SQS_HOME, STORE, glob_for, named_topic};
+use bruit_policy::{
+    DEAD_TO, HOME, Policies, Policy, QUOTA, SQS_HOME, STORE, glob_for, is_route, named_topic,
+};
 use bruit_wire::{
     TopicName,
     auth::{Grant, Scope},
@@ -126,7 +128,8 @@ fn notes_on_quota(policy: &Policy, view: &View, after: &Policies) -> Vec<String>
     if topics.iter().any(|topic| is_covered(topic.as_str()) && after.keep(topic.as_str()).is_some()) {
         notes.push("history that does not fit into the quota is deleted, whatever keep says".to_owned());
     }
-    if policies::of(view, &[]).any(|route| bypassed_quota(after, &route).as_ref() == Some(&policy.pattern)) {
+    let mut routes = view.policies().filter(|it| is_route(&it.key)).map(policies::followed);
+    if routes.any(|route| bypassed_quota(after, &route).as_ref() == Some(&policy.pattern)) {
         notes.push(
             "routes lead into the quota from outside, and are never refused: see bruit route ls".to_owned(),
         );

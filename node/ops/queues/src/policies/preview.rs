@@ -10,7 +10,8 @@ use bruit_cluster::{
 use bruit_fetch::escaped;
 use bruit_gossip::View;
 use bruit_policy::{
-    Policies, Policy, Trait as PolicyTrait, Trial, UNUSED, is_route, is_source, named_topic, plain_key,
+    Policies, Policy, Touched, Trait as PolicyTrait, Trial, UNUSED, group_of, is_route, is_source,
+    named_topic, plain_key,
 };
 use bruit_wire::{
     auth::{Grant, Scope},
@@ -202,9 +203,10 @@ impl Queues {
         (before, after): (&Policies, &Policies),
     ) -> Losses {
         let node = &self.node;
-        let topics = self.topics_to_try(&setting.pattern);
+        let (topics, touched) = (self.topics_to_try(&setting.pattern), Touched::of([&*setting.pattern]));
+        let concerned = Vec::from_iter(topics.iter().filter(|it| it.is_touched(&touched)).cloned());
 
-        let mut found = node.broker.losses(&topics, after).await;
+        let mut found = node.broker.losses(&concerned, &touched, after).await;
         // A node that has just started retains all history for a while. That it ceases to is not this change's doing.
         let retention = |policies: &Policies, topic: &str| {
             let unclaimed = (policies.unclaimed(topic), policies.has_wide_limit(topic, None));
@@ -214,8 +216,8 @@ impl Queues {
             it.channel.is_some()
                 || retention(before, it.topic.as_str()) != retention(after, it.topic.as_str())
         });
-        let (unconsumed, attendance) = unattended::losses(node, &topics, view, (before, after));
-        let (filtered, filtered_more) = sifting::filtered(&topics, before, after).await;
+        let (unconsumed, attendance) = unattended::losses(node, &concerned, &touched, view, (before, after));
+        let (filtered, filtered_more) = sifting::filtered(&concerned, &touched, before, after).await;
 
         let here = |value| At { at: node.mesh.members().name(), value };
         let lost = |Loss { topic, channel, messages, dead }| here(Lost { topic, channel, messages, dead });
@@ -274,21 +276,15 @@ impl Queues {
     }
 }
 
-/// The policies before and after a setting. Thousands of queues may each have their own, so those about other topics are taken
+/// The policies before and after a setting. Thousands of queues may each have their own, so those of other groups are taken
 /// as the broker has `followed` them.
 fn around(setting: &Setting, followed: &Policies, view: &View, configured: &[Policy]) -> [Policies; 2] {
-    let topic = named_topic(&setting.pattern);
-    let before = match topic {
-        Some(topic) => policies::naming(view, configured, topic),
-        None => policies::of(view, configured).collect(),
-    };
+    let group = group_of(&setting.pattern);
+    let before = policies::in_group(view, configured, group);
     let others = before.iter().filter(|it| it.pattern != setting.pattern || it.key != setting.key);
     let after = others.cloned().chain(setting.policy()).collect();
 
-    [before, after].map(|list| match topic {
-        Some(topic) => followed.with_topics([(topic, list)].into_iter()).keeping_all(false),
-        None => Policies::new(list.into_iter()).with_home_rule(followed.home_rule()),
-    })
+    [before, after].map(|list| followed.with_groups([(group, list)].into_iter()).keeping_all(false))
 }
 
 impl Losses {
@@ -362,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_setting_for_one_topic_parses_no_policy_of_another() {
+    fn a_setting_parses_no_policy_of_another_group() {
         let keep = |pattern: &str, value: &str| Setting::new(pattern, "keep", Some(value));
         // Only the broker has these, so they cannot have been parsed again.
         let followed = [keep("*", "1s"), keep("other", "2s"), keep("t", "3s")];
@@ -376,6 +372,7 @@ mod tests {
         assert_eq!(kept_ms(keep("t", "5s"), "t"), [Some(4000), Some(5000)]);
         assert_eq!(kept_ms(keep("t", "5s"), "other"), [Some(2000); 2]);
         assert_eq!(kept_ms(Setting::new("t", "keep", None), "t"), [Some(4000), Some(1000)]);
-        assert_eq!(kept_ms(keep("o*", "5s"), "other"), [None, Some(5000)]);
+        assert_eq!(kept_ms(keep("o*", "5s"), "other"), [Some(2000); 2]);
+        assert_eq!(kept_ms(keep("o*", "5s"), "one"), [Some(1000), Some(5000)]);
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bruit_broker::{Selector, Sifted, Topic, Whereabouts};
-use bruit_policy::{Policies, Policy, Trial};
+use bruit_policy::{Policies, Policy, Touched, Trial};
 use bruit_wire::nsq::{Content, MessageView};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -30,12 +30,13 @@ pub struct Lost {
 /// whether there may be more.
 pub(crate) async fn filtered(
     topics: &[Arc<Topic>],
+    touched: &Touched,
     before: &Policies,
     after: &Policies,
 ) -> (Vec<Lost>, bool) {
     let (mut found, mut room, mut is_part) = (Vec::new(), READ_MAX, false);
     for topic in topics {
-        for channel in topic.channels() {
+        for channel in topic.touched_channels(touched) {
             let names = (topic.name().as_str(), channel.name().as_str());
             let old = before.only(names.0, names.1);
             let Some(new) = after.only(names.0, names.1).filter(|new| Some(new) != old.as_ref()) else {

@@ -10,7 +10,7 @@ use bruit_cluster::{
 use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_gossip::{Name, NodeId, View};
 use bruit_parts::NodeParts;
-use bruit_policy::{Policies, Policy, UNCLAIMED, UNUSED, plain_key};
+use bruit_policy::{Policies, Policy, Touched, UNCLAIMED, UNUSED, plain_key};
 use serde::{Deserialize, Serialize};
 
 use super::sifting::Lost;
@@ -63,13 +63,14 @@ impl Consumers {
 pub(super) fn losses(
     node: &NodeParts,
     topics: &[Arc<Topic>],
+    touched: &Touched,
     view: &View,
     (before, after): (&Policies, &Policies),
 ) -> (Vec<Lost>, Attendance) {
     let (mut losses, mut attendance) = (Vec::new(), Attendance::default());
     for log in topics.iter().filter(|topic| after.have_unused() && !topic.stats().paused) {
         let takes_letters = takes_dead_letters(view, after, log.name().as_str());
-        for channel in log.channels() {
+        for channel in log.touched_channels(touched) {
             let (topic, name, stats) = (log.name().as_str(), channel.name().as_str(), channel.stats());
             let Some(limit) = after.unused(topic, name) else { continue };
             if stats.client_count > 0 || node.watch.pushes.has(log.name(), channel.name()) {

@@ -326,7 +326,7 @@ impl PublishRouter {
         }
         let changed =
             of_source.into_iter().map(|(source, all)| (source, all.into_values().cloned().collect()));
-        Arc::new(policies.with_topics(changed))
+        Arc::new(policies.with_groups(changed))
     }
 
     /// Whether the target of a binding has been deleted since that was made. Its successor is owed nothing.

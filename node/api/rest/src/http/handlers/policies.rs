@@ -177,13 +177,7 @@ pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Opti
     refusing::check(call, pattern, key, value)?;
     // A team must not take away what an administrator has set up, and it could not put back.
     let is_admin = call.grant().is_none_or(|grant| grant.may(Scope::Admin));
-    let before = call
-        .state
-        .mesh
-        .view()
-        .policies()
-        .find(|it| !is_admin && it.pattern == pattern && it.key == key)
-        .map(|it| it.value.clone());
+    let before = call.state.mesh.view().policy(pattern, key).filter(|_| !is_admin).map(|it| it.value.clone());
     for value in value.map(str::to_owned).into_iter().chain(before) {
         check_may_pass_on(call, &Policy { pattern: pattern.to_owned(), key: key.to_owned(), value })?;
     }
