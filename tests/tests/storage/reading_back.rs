@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bruit_tests::{Node, metrics::bytes_read, wait};
+use bruit_tests::{Node, Options, metrics::bytes_read, texts, wait};
 
 #[test]
 fn what_a_skip_by_content_has_left_is_read_once() {
@@ -23,6 +23,30 @@ fn what_a_skip_by_content_has_left_is_read_once() {
 
     let read = bytes_read(&node) - before;
     assert!(read < 10 * 2 * PAIRS * SIZE, "{read} bytes were read");
+}
+
+#[test]
+fn unequal_tenants_that_take_turns_do_not_cost_a_read_for_each_message() {
+    const COUNT: usize = 50_000;
+    const SIZE: usize = 200;
+    let node = Options::new().arg("--cache-size=0").start();
+    node.http().post_ok("/declare?topic=t&channel=c&fair=by%20upto:%7C", "");
+    // The n-th of 1,000 tenants has a share of about 1/n.
+    let tenant = |number: usize| 1000_f64.powf((number as f64 * 0.618_033_988_75).fract()) as usize;
+    let bodies = Vec::from_iter((0..COUNT).map(|it| format!("{:.<SIZE$}", format!("{}|{it}", tenant(it)))));
+    for batch in bodies.chunks(2_000) {
+        node.http().post_ok("/mpub?topic=t", batch.join("\n"));
+    }
+
+    let before = bytes_read(&node);
+    let came = node.consumer("t", "c", 500).finish_messages(COUNT);
+    let read = bytes_read(&node) - before;
+    let (mut came, mut bodies) = (texts(&came), bodies);
+    assert!(came[..5_000].iter().filter(|it| it.starts_with("1|")).count() < 250, "the largest has a tenth");
+    came.sort();
+    bodies.sort();
+    assert!(came == bodies);
+    assert!(read < 7 * COUNT * SIZE, "{read} bytes were read");
 }
 
 #[test]

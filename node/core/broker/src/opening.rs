@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use bruit_delivery::{meter::Meters, read_cache::ReadCache};
+use bruit_delivery::{key_cache::KeyCache, meter::Meters, read_cache::ReadCache};
 use bruit_env::{Env, exit::Exiting};
 use bruit_journal::{
     JournalConfig, Op, OpenError, RecoveryReport, admission::Admission, numbering::Numbering, upkeep,
@@ -110,6 +110,7 @@ impl Broker {
             key_room: KeyRoom::new(limits.max_dedupe_keys),
             limits,
             read_cache: ReadCache::new(journal.cache_bytes),
+            key_cache: KeyCache::default(),
             regrouping: Regrouping::new(store.segment_size),
             damage_reports: DamageReports::default(),
             recovered_change: recovered.control,

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use bruit_delivery::{meter::Meters, queue::bounds::Lowest, read_cache::ReadCache};
+use bruit_delivery::{key_cache::KeyCache, meter::Meters, queue::bounds::Lowest, read_cache::ReadCache};
 use bruit_env::Env;
 use bruit_journal::{
     Durability, JournalConfig, Run, Store, admission::Admission, ranges::RangeSet, store::ReadBack,
@@ -53,6 +53,7 @@ pub(crate) struct Shared {
     pub(super) timer: Arc<Timer>,
     pub(super) store: Arc<Store>,
     pub(super) read_cache: ReadCache,
+    pub(super) key_cache: KeyCache,
     pub(super) regrouping: Regrouping,
     pub(super) damage_reports: DamageReports,
     /// The highest number of a change that the journal had at the start.

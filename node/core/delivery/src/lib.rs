@@ -6,9 +6,11 @@
 
 pub mod client;
 pub mod dead_letters;
+pub mod key_cache;
 pub mod latency;
 pub mod meter;
 pub mod pending;
+mod picks;
 mod pieces;
 pub mod proximity;
 pub mod queue;

@@ -47,6 +47,7 @@ mod offers;
 mod ordered;
 mod promotion;
 pub mod ranges;
+mod read_plan;
 mod recovery;
 mod redeliveries;
 mod requeued;
@@ -68,12 +69,11 @@ use std::{
 use bruit_journal::{
     checkpoint::HeldRange,
     ranges::{RangeMap, RangeSet},
-    store::ReadBack,
 };
 use bruit_policy::{Backoff, MaxAttempts, bounds::Bounds};
 use bytes::Bytes;
 
-pub use self::{answers::RequeueError, turns::Reader};
+pub use self::{answers::RequeueError, cache::Extent, turns::Reader};
 use self::{
     cache::Cache,
     deferred::DeferredMessages,
@@ -94,6 +94,7 @@ use self::{
     unanswered::Suspects,
 };
 use crate::{
+    key_cache::KeyReader,
     pending::Pending,
     tail::{DeferredRecord, Tail},
     window::Slot,
@@ -150,6 +151,8 @@ pub struct Queue {
     rules: Option<Box<Rules>>,
     /// `None` unless it has the policy `priority` or `fair`.
     sorter: Option<Box<Sorter>>,
+    /// How those two get at the keys of messages.
+    pub keys: KeyReader,
     /// `None` unless it is a [queue of AMQP](Self::serve_amqp).
     expiry: Option<Box<Expiry>>,
 
@@ -278,18 +281,6 @@ impl Queue {
         self.flight.deliver(first, count, slot);
         if let Some(kept) = &mut self.kept {
             kept.deliver(first, count, frames.clone());
-        }
-    }
-
-    /// Add records that were read back from the journal.
-    pub fn loaded(&mut self, reader: Reader, records: Vec<ReadBack>) {
-        match reader {
-            Reader::Cursor => self.cursor.loaded(records),
-            Reader::Again | Reader::Redeliveries => {
-                self.cache.add(&records);
-                // The messages may have left during the read.
-                self.free_idle_cache();
-            }
         }
     }
 

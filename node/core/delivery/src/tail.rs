@@ -31,6 +31,7 @@ use bruit_wire::nsq;
 use bytes::{Buf, Bytes};
 
 use crate::{
+    key_cache::TopicKeys,
     meter::{Charge, Meters},
     pieces::Pieces,
     read_cache::TopicCache,
@@ -93,6 +94,8 @@ pub struct Tail {
     pub meters: Option<Meters>,
     /// Where its channels keep what they have read back.
     pub read_cache: TopicCache,
+    /// Where those that read JSON keys find each other.
+    pub(crate) keys: TopicKeys,
     /// The fan-out mark: channels see only messages below it. It is at most `end`.
     mark: u64,
     /// The number after the last committed message.

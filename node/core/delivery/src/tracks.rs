@@ -23,6 +23,8 @@ pub struct Tracks {
     /// The classes in the order of their turns. `None` if the highest one always comes first.
     turns: Option<VecDeque<i64>>,
     bytes: usize,
+    /// How many messages have ever left them.
+    passed: u64,
     /// Whether a retry comes where its number says, as AMQP wants.
     has_retries_in_place: bool,
 }
@@ -57,7 +59,7 @@ struct Runs {
 impl Tracks {
     /// The highest class comes first.
     pub(crate) const fn by_rank() -> Self {
-        Self { by_class: BTreeMap::new(), turns: None, bytes: 0, has_retries_in_place: false }
+        Self { by_class: BTreeMap::new(), turns: None, bytes: 0, passed: 0, has_retries_in_place: false }
     }
 
     /// The classes take turns.
@@ -66,6 +68,7 @@ impl Tracks {
             by_class: BTreeMap::new(),
             turns: Some(VecDeque::new()),
             bytes: 0,
+            passed: 0,
             has_retries_in_place: false,
         }
     }
@@ -76,12 +79,17 @@ impl Tracks {
 
     pub fn clear(&mut self) {
         let empty = if self.turns.is_some() { Self::in_turns() } else { Self::by_rank() };
-        *self = Self { has_retries_in_place: self.has_retries_in_place, ..empty };
+        *self = Self { passed: self.passed, has_retries_in_place: self.has_retries_in_place, ..empty };
     }
 
     /// The bytes of the packed runs.
     pub const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// How many messages have ever left them.
+    pub(crate) const fn passed(&self) -> u64 {
+        self.passed
     }
 
     /// The highest class that has messages, if that is the one to come first.
@@ -109,7 +117,8 @@ impl Tracks {
         self.by_class.get(&self.with_room(class)).is_some_and(|track| sequence < track.lines[0].front.start)
     }
 
-    pub fn add(&mut self, class: i64, sequence: u64, is_retry: bool) {
+    /// Return how many messages the track has now.
+    pub fn add(&mut self, class: i64, sequence: u64, is_retry: bool) -> u64 {
         let class = self.with_room(class);
         let track = self.by_class.entry(class).or_insert_with(|| {
             self.turns.iter_mut().for_each(|turns| turns.push_back(class));
@@ -119,13 +128,14 @@ impl Tracks {
             let is_new = track.in_place.insert(sequence);
             track.len += u64::from(is_new);
             self.bytes += IN_PLACE_BYTES * usize::from(is_new);
-            return;
+            return track.len;
         }
         track.len += 1;
         let line = &mut track.lines[usize::from(is_retry)];
         let before = line.packed.len();
         line.push(sequence);
         self.bytes += line.packed.len() - before;
+        track.len
     }
 
     /// The class itself, or else the one whose track it shares. For a priority that is the next lower one, if there is one.
@@ -148,9 +158,27 @@ impl Tracks {
         Some((class, track.next_in_place().map_or_else(in_line, |sequence| sequence..sequence + 1)))
     }
 
+    /// About the next `count` messages that are delivered if no others come, in the order of their numbers.
+    pub(crate) fn upcoming(&self, count: usize) -> Vec<u64> {
+        let mut numbers = Vec::new();
+        if let Some(turns) = &self.turns {
+            let mut tracks = Vec::from_iter(turns.iter().take(count).filter_map(|it| self.by_class.get(it)));
+            // The longer ones get the turns that the shorter ones leave.
+            tracks.sort_by_key(|track| track.len);
+            for (done, track) in tracks.iter().enumerate() {
+                numbers.extend(track.numbers().take((count - numbers.len()) / (tracks.len() - done)));
+            }
+        } else {
+            numbers.extend(self.by_class.values().rev().flat_map(Track::numbers).take(count));
+        }
+        numbers.sort_unstable();
+        numbers
+    }
+
     /// Remove the [next](Self::next) messages of a class up to `end`. If they `were_delivered`, its turn is over.
     pub fn pass(&mut self, class: i64, end: u64, were_delivered: bool) {
         let Some(track) = self.by_class.get_mut(&class) else { return };
+        let len = track.len;
         if track.next_in_place().is_some() {
             track.in_place.pop_first();
             track.len -= 1;
@@ -162,6 +190,7 @@ impl Tracks {
             self.bytes -= before - track.lines[at].packed.len();
             track.turn = if were_delivered { 1 - at } else { at };
         }
+        self.passed += len - track.len;
 
         let is_empty = track.lines.iter().all(|line| line.front.is_empty()) && track.in_place.is_empty();
         if let Some(turns) = self.turns.as_mut().filter(|_| were_delivered || is_empty) {
@@ -175,6 +204,16 @@ impl Tracks {
 }
 
 impl Track {
+    /// Its messages, about in the order of their deliveries.
+    fn numbers(&self) -> impl Iterator<Item = u64> {
+        let (mut lines, mut turn) = (self.lines.each_ref().map(|line| line.ranges().flatten()), self.turn);
+        let in_turns = std::iter::from_fn(move || {
+            turn = 1 - turn;
+            lines[1 - turn].next().or_else(|| lines[turn].next())
+        });
+        self.in_place.iter().copied().chain(in_turns)
+    }
+
     /// The retry that is next, unless an earlier message is.
     fn next_in_place(&self) -> Option<u64> {
         let first = &self.lines[0].front;
@@ -218,13 +257,16 @@ impl Runs {
     }
 
     fn advance(&mut self) {
-        if self.packed.is_empty() {
-            *self = Self { front: std::mem::take(&mut self.back), ..Self::default() };
-            return;
+        match unpack_range(&mut std::iter::from_fn(|| self.packed.pop_front()), &mut self.read) {
+            Some(next) => self.front = next,
+            None => *self = Self { front: std::mem::take(&mut self.back), ..Self::default() },
         }
-        let (distance, len) = (unpack(&mut self.packed), unpack(&mut self.packed));
-        let start = if distance & 1 == 1 { self.read - (distance >> 1) } else { self.read + (distance >> 1) };
-        (self.front, self.read) = (start..start + len, start + len);
+    }
+
+    fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
+        let (mut bytes, mut read) = (self.packed.iter().copied(), self.read);
+        let packed = std::iter::from_fn(move || unpack_range(&mut bytes, &mut read));
+        std::iter::once(self.front.clone()).chain(packed).chain([self.back.clone()])
     }
 }
 
@@ -237,16 +279,24 @@ fn pack(bytes: &mut VecDeque<u8>, mut number: u64) {
     bytes.push_back(number as u8);
 }
 
-fn unpack(bytes: &mut VecDeque<u8>) -> u64 {
+fn unpack(bytes: &mut impl Iterator<Item = u8>) -> Option<u64> {
     let (mut number, mut shift) = (0, 0);
-    while let Some(byte) = bytes.pop_front() {
+    loop {
+        let byte = bytes.next()?;
         number |= u64::from(byte & 0x7f) << shift;
         shift += 7;
         if byte < 0x80 {
-            break;
+            return Some(number);
         }
     }
-    number
+}
+
+/// Unpack the range that follows one with this `end`, which then is its own.
+fn unpack_range(bytes: &mut impl Iterator<Item = u8>, end: &mut u64) -> Option<Range<u64>> {
+    let (distance, len) = (unpack(bytes)?, unpack(bytes)?);
+    let start = if distance & 1 == 1 { *end - (distance >> 1) } else { *end + (distance >> 1) };
+    *end = start + len;
+    Some(start..*end)
 }
 
 #[cfg(test)]
@@ -280,6 +330,20 @@ mod tests {
             }
             prop_assert_eq!((all(&mut tracks), tracks.bytes()), (model.into(), 0));
         }
+
+        #[test]
+        fn the_upcoming_messages_are_those_of_the_next_rounds(added in prop::collection::vec((0_i64..5, any::<bool>()), 0..100), before in 0_usize..20, rounds in 1_u64..20, is_ranked: bool) {
+            let mut tracks = if is_ranked { Tracks::by_rank() } else { Tracks::in_turns() };
+            for (sequence, (class, is_retry)) in (0..).zip(added) {
+                tracks.add(class, sequence, is_retry);
+            }
+            (0..before).for_each(|_| _ = deliver(&mut tracks));
+            let count = tracks.by_class.values().map(|track| track.len.min(rounds) as usize).sum();
+            let upcoming = tracks.upcoming(count);
+            let mut delivered = Vec::from_iter((0..count).filter_map(|_| deliver(&mut tracks)));
+            delivered.sort_unstable();
+            prop_assert_eq!(upcoming, delivered);
+        }
     }
 
     #[test]
@@ -296,7 +360,7 @@ mod tests {
                 (if is_ranked { 8 } else { 3 }, 6),
                 (5, 5),
             ];
-            added.into_iter().for_each(|(class, sequence)| tracks.add(class, sequence, false));
+            added.into_iter().for_each(|(class, sequence)| _ = tracks.add(class, sequence, false));
             tracks.add(1, 0, true);
             assert_eq!(all(&mut tracks), expected);
         }
@@ -306,8 +370,8 @@ mod tests {
     fn classes_beyond_the_limit_share_a_track() {
         let most = TRACKS_MAX as u64;
         for (mut tracks, place) in [(Tracks::by_rank(), TRACKS_MAX - 1), (Tracks::in_turns(), TRACKS_MAX)] {
-            (0..most).for_each(|sequence| tracks.add(10 * (sequence as i64 + 1), sequence, false));
-            (most..2 * most).for_each(|sequence| tracks.add(21 + sequence as i64 % 9, sequence, false));
+            (0..most).for_each(|sequence| _ = tracks.add(10 * (sequence as i64 + 1), sequence, false));
+            (most..2 * most).for_each(|sequence| _ = tracks.add(21 + sequence as i64 % 9, sequence, false));
             assert!(tracks.by_class.len() <= TRACKS_MAX + 1);
             let all = all(&mut tracks);
             assert_eq!((all.len(), all[place]), (2 * TRACKS_MAX, most));

@@ -75,6 +75,7 @@ impl Channel {
             state.old_filters.insert(0, OldFilter { only, spared });
         }
         state.queue.follow(Rules::of(policies, &self.topic, self.name.as_str()));
+        state.queue.share_keys(&mut self.tail.lock(), &self.shared.key_cache);
         state.queue.lowest = Lowest::default();
         state.throttle(policies.throttle(topic, self.name.as_str()));
         // Messages that are in flight already count.

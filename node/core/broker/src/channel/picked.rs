@@ -7,6 +7,7 @@ use std::{
 
 use bruit_delivery::{
     dead_letters::{Cause, DeadLetters},
+    key_cache::KeyReader,
     queue::{filter::Filter, in_order, ranges::Pace},
     queued_at::{GRAIN, QueuedAt},
 };
@@ -301,9 +302,9 @@ impl Channel {
     }
 
     /// Its filter, if it has one, and the failed messages that have to pass it.
-    pub(crate) fn failed_to_filter(&self) -> Option<(Filter, RangeSet)> {
+    pub(crate) fn failed_to_filter(&self) -> Option<(Filter, KeyReader, RangeSet)> {
         let queue = &self.state.lock().queue;
-        Some((queue.filter()?.clone(), queue.failed.to_filter()))
+        Some((queue.filter()?.clone(), queue.keys.lend(), queue.failed.to_filter()))
     }
 
     /// Take failed messages back into the channel.

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use bruit_delivery::queue::Reader;
+use bruit_delivery::queue::{Extent, Reader};
 use bruit_env::Backoff;
 use bruit_journal::{
     Run,
@@ -22,16 +22,16 @@ impl Channel {
         if std::mem::replace(&mut state.loading, true) {
             return;
         }
-        let bytes = (reader != Reader::Cursor).then(|| state.queue.size_read(&run));
+        let extent = state.queue.extent(&run, reader, &self.tail.lock());
         let channel = Arc::clone(self);
-        self.shared.env.spawn.spawn(Box::pin(async move { channel.read_back(run, bytes, reader).await }));
+        self.shared.env.spawn.spawn(Box::pin(async move { channel.read_back(run, extent).await }));
     }
 
-    async fn read_back(self: Arc<Self>, run: Run, bytes: Option<u32>, reader: Reader) {
+    async fn read_back(self: Arc<Self>, run: Run, extent: Extent) {
         let mut delay = BACKOFF.first;
         // A failed read does not prove that messages are damaged. The channel waits, and drops none.
         let records = loop {
-            match self.read(run, bytes).await {
+            match self.read(run, &extent).await {
                 Ok(records) => break records,
                 Err(error) => {
                     tracing::error!(
@@ -47,7 +47,7 @@ impl Channel {
             }
         };
         let mut state = self.change();
-        state.queue.loaded(reader, records);
+        state.queue.loaded(&extent, records);
         state.loading = false;
         if state.queue.expect_unsorted() || state.queue.is_amqp() {
             self.schedule(&mut state);
@@ -62,7 +62,7 @@ impl Channel {
             while next < end
                 && let Some(run) = run_from(next).filter(|run| run.span.first < end)
             {
-                self.read(run, None).await?;
+                self.read(run, &Extent::Run).await?;
                 next = run.span.end();
             }
         }
@@ -73,27 +73,36 @@ impl Channel {
         Ok(())
     }
 
-    /// Read all of a run, or about so many `bytes` from its first message on. Without a result, the messages have moved or are
-    /// damaged, and the index says so.
-    async fn read(&self, wanted: Run, bytes: Option<u32>) -> io::Result<Vec<ReadBack>> {
+    /// Read the first message of `wanted`, and so much more. Without a result, the messages have moved or are damaged, and the index
+    /// says so.
+    async fn read(&self, wanted: Run, extent: &Extent) -> io::Result<Vec<ReadBack>> {
         let store = &self.shared.store;
         let first = wanted.span.first;
-        let runs = bytes.map_or_else(|| vec![wanted], |bytes| self.tail.lock().runs_near(first, bytes));
+        let runs = match extent {
+            Extent::Run => vec![wanted],
+            Extent::Bytes(bytes) => self.tail.lock().runs_near(first, *bytes),
+            Extent::Parts(run, _) => vec![*run],
+            Extent::Runs(runs, _) => runs.clone(),
+        };
         let Some(run) = runs.first() else { return Ok(Vec::new()) };
 
-        let part = bytes.filter(|bytes| run.span.count > 1 && run.len > *bytes);
-        if let Some(bytes) = part
-            && let Some(records) = store.read_part(&self.topic, run, first, bytes).await
-        {
+        let (is_part, part) = match extent {
+            Extent::Bytes(bytes) if run.span.count > 1 && run.len > *bytes => {
+                (true, store.read_part(&self.topic, run, first, *bytes).await)
+            }
+            Extent::Parts(_, numbers) => (true, store.read_parts(&self.topic, run, numbers).await),
+            _ => (false, None),
+        };
+        if let Some(records) = part {
             return Ok(records);
         }
         if self.shared.regrouping.await_for(run, BULK_WAIT).await {
             return Ok(Vec::new());
         }
 
-        let (read, runs) = match part {
-            Some(_) => (store.read_and_map(&self.topic, run).await, &runs[..1]),
-            None => (store.read_runs(&self.topic, &runs).await, &runs[..]),
+        let (read, runs) = match is_part {
+            true => (store.read_and_map(&self.topic, run).await, &runs[..1]),
+            false => (store.read_runs(&self.topic, &runs).await, &runs[..]),
         };
         let records = match read {
             // The cleaner has moved the messages and updated the index, or their file is gone.
@@ -106,9 +115,9 @@ impl Channel {
                 self.shared.request_resync(&self.topic);
             }
         }
-        Ok(match part {
-            Some(bytes) => excerpt(&records, first, bytes),
-            None => records,
+        Ok(match extent {
+            Extent::Bytes(bytes) if is_part => excerpt(&records, first, *bytes),
+            _ => records,
         })
     }
 }

@@ -14,7 +14,6 @@ use bruit_delivery::dead_letters::{Cause, DeadLetters, dead_letter_channel};
 use bruit_env::exit::Exiting;
 use bruit_journal::{admission::Refused, ranges::RangeSet};
 use bruit_policy::AMQP_DEAD_LETTERS;
-use bruit_wire::nsq::MessageView;
 
 use crate::{
     channel::Channel,
@@ -67,14 +66,17 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
 /// The failed messages that are to be dead letters now: never one that the channel's filter withholds. That looks at a message
 /// before a delivery, but a message can fail without one, as when it expires. Some may be left for the next round.
 async fn filter_failed(topic: &Topic, channel: &Channel) -> io::Result<DeadLetters> {
-    let Some((filter, mut unread)) = channel.failed_to_filter() else { return Ok(channel.failed()) };
+    let Some((filter, keys, mut unread)) = channel.failed_to_filter() else { return Ok(channel.failed()) };
 
     let (mut wanted, mut withheld) = (RangeSet::default(), RangeSet::default());
     let (all, mut count, mut end) = (Selector::default(), 0, 0);
     let history = topic.history();
     let search = history.search(&unread, &all, ROUND, |sequence, frame| {
-        let content = MessageView::parse_frame(&frame).map(|it| it.content()).unwrap_or_default();
-        let kind = if filter.withholds(&frame, content) { &mut withheld } else { &mut wanted };
+        let kind = if filter.withholds(&frame, keys.message(sequence, &frame)) {
+            &mut withheld
+        } else {
+            &mut wanted
+        };
         (count, end) = (count + 1, sequence + 1);
         kind.insert(sequence, end);
         count < ROUND

@@ -3,21 +3,30 @@
 //!
 //! A replay wants one message after the other, and does best with long reads. Keys that take turns each want a few from a place
 //! of their own, and long reads would push each other out. So reads grow while each begins where the last has ended, and
-//! otherwise fall back to what the cache can keep for every key.
+//! otherwise fall back to what the cache can keep for every key. A channel that knows what comes next reads by a
+//! [plan](super::read_plan) instead.
 
 use std::{cell::Cell, ops::Range};
 
 use bruit_journal::{
     READ_OVERHEAD, Run,
+    ranges::RangeSet,
     store::{Joined, NEAR, ReadBack},
 };
 
 use super::{
     Queue,
     leases::NOBODY,
+    read_plan::{ReadPlan, is_long},
     source::{Current, from},
+    turns::{Place::Sorted, Reader},
 };
-use crate::{pieces::WALK_MAX, read_cache::TopicCache, tail::Lookup};
+use crate::{
+    picks::Pick,
+    pieces::WALK_MAX,
+    read_cache::TopicCache,
+    tail::{Lookup, Tail},
+};
 
 /// The shortest and the longest read, bytes.
 const READ_MIN: usize = 4096;
@@ -26,6 +35,19 @@ const READ_MAX: usize = 1024 * 1024;
 const RECORD_MAX: usize = 32 * 1024;
 /// The cache is kept for what is due within this many ms. A paced replay never pauses for so long.
 const SOON: u64 = 2_000;
+
+/// How much to read for a message that is on disk.
+#[derive(Debug)]
+pub enum Extent {
+    /// All of its run, for the cursor.
+    Run,
+    /// About so many bytes from it on.
+    Bytes(u32),
+    /// Some messages of a long run, which may be read in parts.
+    Parts(Run, RangeSet),
+    /// Some messages of short runs.
+    Runs(Vec<Run>, RangeSet),
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Cache {
@@ -36,6 +58,9 @@ pub(super) struct Cache {
     /// The numbers that the last read has brought, and how many bytes it was to have.
     last_read: Range<u64>,
     read_size: Option<usize>,
+    /// The number of its picks in the node's cache, if it has any.
+    picker: Option<u64>,
+    plan: Option<Box<ReadPlan>>,
 }
 
 impl Drop for Cache {
@@ -46,18 +71,30 @@ impl Drop for Cache {
 
 impl Cache {
     pub(super) const fn new(shared: TopicCache) -> Self {
-        Self { shared, has_joined: Cell::new(false), bookmark: None, last_read: 0..0, read_size: None }
+        Self {
+            shared,
+            has_joined: Cell::new(false),
+            bookmark: None,
+            last_read: 0..0,
+            read_size: None,
+            picker: None,
+            plan: None,
+        }
     }
 
     pub(super) fn clear(&mut self) {
         self.bookmark = None;
+        self.plan = None;
+        if let Some(picker) = self.picker.take() {
+            self.shared.forget_picks(picker);
+        }
         if self.has_joined.take() {
             self.shared.leave();
         }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
-        !self.has_joined.get() && self.bookmark.is_none()
+        !self.has_joined.get() && self.bookmark.is_none() && self.picker.is_none()
     }
 
     fn join(&self) {
@@ -67,7 +104,7 @@ impl Cache {
     }
 
     /// Keep what a read has brought.
-    pub(super) fn add(&mut self, records: &[ReadBack]) {
+    fn add(&mut self, records: &[ReadBack]) {
         if let Some((first, last)) = records.first().zip(records.last()) {
             self.last_read = first.span.first..last.span.end();
         }
@@ -82,6 +119,32 @@ impl Cache {
         self.shared.add(&copy.take());
     }
 
+    fn picker(&mut self) -> u64 {
+        *self.picker.get_or_insert_with(|| self.shared.new_picker())
+    }
+
+    /// The bytes that it may have in picks, and those that it has.
+    pub(super) fn room_for_picks(&self) -> (usize, usize) {
+        self.shared.room_for_picks(self.picker)
+    }
+
+    /// Keep messages that were at hand, to save their read.
+    pub(super) fn offer(&mut self, pick: Pick) {
+        if !pick.is_empty() {
+            let picker = self.picker();
+            self.shared.offer_pick(picker, pick);
+        }
+    }
+
+    /// Keep the messages with these `numbers`, which its plan has asked for.
+    fn add_planned(&mut self, numbers: &RangeSet, records: &[ReadBack]) {
+        let pick = self.plan.as_mut().map(|plan| plan.pick(numbers, records));
+        if let Some(pick) = pick.filter(|pick| !pick.is_empty()) {
+            let picker = self.picker();
+            self.shared.add_pick(picker, pick);
+        }
+    }
+
     /// Where the read or the record with this message ends, if it is here.
     pub(super) fn end_of(&self, sequence: u64) -> Option<u64> {
         let end = self.shared.end_of(sequence)?;
@@ -91,10 +154,11 @@ impl Cache {
     /// Improve on what the topic has `found` at `sequence`. A message that is here need not be read.
     /// Any other is read from that message on.
     pub(super) fn improve(&self, sequence: u64, found: Lookup) -> Lookup {
-        let cached = || self.shared.get(sequence).map(|record| Lookup::Cached(record.span, record.frames));
-        match &found {
-            Lookup::Cold(run) => cached().unwrap_or_else(|| Lookup::Cold(run.part(sequence, u64::MAX))),
-            _ => found,
+        let Lookup::Cold(run) = &found else { return found };
+        let picked = self.picker.and_then(|picker| self.shared.picked(picker, sequence));
+        match picked.or_else(|| self.shared.get(sequence).map(|record| (record.span, record.frames))) {
+            Some((span, frames)) => Lookup::Cached(span, frames),
+            None => Lookup::Cold(run.part(sequence, u64::MAX)),
         }
     }
 
@@ -111,11 +175,41 @@ impl Cache {
 }
 
 impl Queue {
-    /// How many bytes to read from the first message of `wanted` on, which does not come from the cursor.
-    pub fn size_read(&mut self, wanted: &Run) -> u32 {
+    /// How much to read for the first message of `wanted`.
+    pub fn extent(&mut self, wanted: &Run, reader: Reader, tail: &Tail) -> Extent {
+        if reader == Reader::Cursor {
+            return Extent::Run;
+        }
+        self.cache.join();
+        self.planned(wanted, tail).unwrap_or_else(|| Extent::Bytes(self.size_read(wanted)))
+    }
+
+    fn planned(&mut self, wanted: &Run, tail: &Tail) -> Option<Extent> {
+        let tracks = self.sorter.as_ref()?.tracks();
+        self.requeued.first_within(Sorted, wanted.span.first..wanted.span.first + 1)?;
+        let (room, _) = self.cache.room_for_picks();
+        let (runs, numbers) = self.cache.plan.get_or_insert_default().take(wanted, tracks, tail, room)?;
+        Some(match runs[..] {
+            [run] if is_long(&run) => Extent::Parts(run, numbers),
+            _ => Extent::Runs(runs, numbers),
+        })
+    }
+
+    /// Add the records that were read back from the journal for an [extent](Self::extent).
+    pub fn loaded(&mut self, extent: &Extent, records: Vec<ReadBack>) {
+        match extent {
+            Extent::Run => return self.cursor.loaded(records),
+            Extent::Bytes(_) => self.cache.add(&records),
+            Extent::Parts(_, numbers) | Extent::Runs(_, numbers) => self.cache.add_planned(numbers, &records),
+        }
+        // The messages may have left during the read.
+        self.free_idle_cache();
+    }
+
+    /// How many bytes to read from the first message of `wanted` on.
+    fn size_read(&mut self, wanted: &Run) -> u32 {
         let keys = self.key_order().map_or_else(|| self.keys_in_turn(), |keys| keys.count()).max(1);
         let cache = &mut self.cache;
-        cache.join();
         // Half of the room is for what has been delivered, and has yet to be pushed out.
         let room = cache.shared.share() / 2;
 

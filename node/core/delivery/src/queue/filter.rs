@@ -7,7 +7,7 @@ use bruit_journal::{Span, ranges::RangeSet};
 use bruit_policy::{Gate, Only, Policies, standing::Ruling};
 use bruit_wire::{
     TopicKey,
-    nsq::{self, Content, MessageView},
+    nsq::{self, MessageView},
 };
 use bytes::Bytes;
 
@@ -19,7 +19,11 @@ use super::{
     source::Current,
     turns::{FRONT, Reader},
 };
-use crate::{tail::Tail, window::Slot};
+use crate::{
+    key_cache::{KeyCache, KeyReader, Message},
+    tail::Tail,
+    window::Slot,
+};
 
 /// Bytes of messages to look at in vain before others have their turn.
 const TURN: usize = 256 * 1024;
@@ -64,11 +68,11 @@ enum Fate {
 }
 
 impl Filter {
-    /// Whether the channel does not want the message in `frame`, which has this `content`.
-    pub fn withholds(&self, frame: &[u8], content: Content<'_>) -> bool {
+    /// Whether the channel does not want the `message` in `frame`.
+    pub fn withholds(&self, frame: &[u8], message: Message<'_>) -> bool {
         // To filter such a message out might be to lose it.
         let is_unknown = || self.only.needs_headers() && self.may_lack_headers && !nsq::has_headers(frame);
-        !self.only.fits(content) && !is_unknown()
+        !self.only.fits(message) && !is_unknown()
     }
 }
 
@@ -85,15 +89,15 @@ impl Rules {
     }
 
     /// Decide about a message. One that the channel `has_passed` cannot stay where it is.
-    fn decide(&mut self, sequence: u64, frame: &[u8], has_passed: bool) -> Fate {
-        let content = MessageView::parse_frame(frame).map(|message| message.content()).unwrap_or_default();
-        if self.filter.as_ref().is_some_and(|filter| filter.withholds(frame, content)) {
+    fn decide(&mut self, sequence: u64, frame: &[u8], keys: &KeyReader, has_passed: bool) -> Fate {
+        let message = keys.message(sequence, frame);
+        if self.filter.as_ref().is_some_and(|filter| filter.withholds(frame, message)) {
             return self.turn_down(sequence);
         }
         match self
             .key_order
             .as_mut()
-            .map_or(Turn::Now, |key_order| key_order.enter(sequence, content, has_passed))
+            .map_or(Turn::Now, |key_order| key_order.enter(sequence, message, has_passed))
         {
             Turn::Now => Fate::Deliver,
             Turn::Later => Fate::Wait,
@@ -146,6 +150,14 @@ impl Queue {
             }
         }
         self.follow_gate(gate);
+    }
+
+    /// Parse bodies together with the topic's other channels, if the policies that it follows now parse any.
+    pub fn share_keys(&mut self, tail: &mut Tail, cache: &KeyCache) {
+        let reads_json = self.filter().is_some_and(|filter| filter.only.reads_json())
+            || self.key_order().is_some_and(|keys| keys.order.reads_json())
+            || self.sorts_by_json();
+        self.keys = if reads_json { tail.keys.join(cache) } else { KeyReader::default() };
     }
 
     /// Whether the channel wants only some messages.
@@ -240,11 +252,9 @@ impl Queue {
         let Some(sequence) = self.key_order().and_then(KeyOrder::first_unknown) else { return Ok(()) };
         let record = self.record_of(sequence, tail)?;
         let frame = record.as_ref().and_then(|record| nsq::message_frames(&record.frames).next());
-        if let Some(key_order) = self.key_order_mut() {
-            key_order.enter_out(
-                sequence,
-                frame.and_then(MessageView::parse_frame).map(|message| message.content()),
-            );
+        if let Some(key_order) = self.rules.as_mut().and_then(|rules| rules.key_order.as_mut()) {
+            let readable = frame.filter(|frame| MessageView::parse_frame(frame).is_some());
+            key_order.enter_out(sequence, readable.map(|frame| self.keys.message(sequence, frame)));
         }
         if self.spend_turn(frame.map_or(0, <[u8]>::len)) { Ok(()) } else { Err(Stop::Turn) }
     }
@@ -378,8 +388,10 @@ impl Queue {
     }
 
     fn apply_rules(&mut self, sequence: u64, frame: &[u8], has_passed: bool) -> Fate {
-        let fate =
-            self.rules.as_mut().map_or(Fate::Deliver, |rules| rules.decide(sequence, frame, has_passed));
+        let fate = self
+            .rules
+            .as_mut()
+            .map_or(Fate::Deliver, |rules| rules.decide(sequence, frame, &self.keys, has_passed));
         if fate == Fate::Finish {
             self.note_filtered(sequence);
         }
@@ -435,10 +447,10 @@ impl Queue {
         }
         let frame = record.as_ref().and_then(|record| nsq::message_frames(&record.frames).next());
         if next.attempts > 0
-            && let Some((message, key_order)) =
-                frame.and_then(MessageView::parse_frame).zip(self.key_order_mut())
+            && let Some(key_order) = self.rules.as_mut().and_then(|rules| rules.key_order.as_mut())
+            && let Some(frame) = frame.filter(|frame| MessageView::parse_frame(frame).is_some())
         {
-            key_order.enter_given_back(next.first, message.content());
+            key_order.enter_given_back(next.first, self.keys.message(next.first, frame));
         }
         match frame.map(|frame| self.apply_rules(next.first, frame, true)) {
             Some(Fate::Finish) => self.forget_requeued(),

@@ -17,8 +17,7 @@ use std::{
     sync::Arc,
 };
 
-use bruit_policy::Order;
-use bruit_wire::nsq::Content;
+use bruit_policy::{Keyed, Order};
 
 use super::{
     gated::{Gated, Held},
@@ -131,11 +130,11 @@ impl KeyOrder {
 
     /// Return `Now` if no other message with this key is outstanding. Otherwise queue the message and return `Later`, or
     /// `Stuck` if too many are queued already. `must_wait` queues it regardless of that limit.
-    pub(super) fn enter(&mut self, sequence: u64, content: Content<'_>, must_wait: bool) -> Turn {
+    pub(super) fn enter<'a>(&mut self, sequence: u64, message: impl Keyed<'a>, must_wait: bool) -> Turn {
         // One that has waited for its turn has been read before.
         let known = if must_wait { self.of.get(&sequence).copied() } else { None };
-        let Some(key_hash) = known.or_else(|| self.order.key_hash(content)) else { return Turn::Now };
-        let held = self.gated.check(key_hash, content.headers);
+        let Some(key_hash) = known.or_else(|| self.order.key_hash(message)) else { return Turn::Now };
+        let held = self.gated.check(key_hash, message.content().headers);
         self.pass_gated(key_hash, sequence);
 
         let last =
@@ -244,10 +243,10 @@ impl KeyOrder {
         self.unknown.first().copied()
     }
 
-    /// Tell the key of a message that is in flight or put off. Its `content` is `None` if it cannot be read.
-    pub(super) fn enter_out(&mut self, sequence: u64, content: Option<Content<'_>>) {
+    /// Tell the key of a message that is in flight or put off. The `message` is `None` if it cannot be read.
+    pub(super) fn enter_out<'a>(&mut self, sequence: u64, message: Option<impl Keyed<'a>>) {
         self.unknown.remove(&sequence);
-        let Some(key_hash) = content.and_then(|content| self.order.key_hash(content)) else { return };
+        let Some(key_hash) = message.and_then(|message| self.order.key_hash(message)) else { return };
         let key = self.key_order.entry(key_hash).or_insert_with(|| KeyQueue::new(sequence, true));
         if key.out != sequence {
             key.followers.insert(sequence);
@@ -257,8 +256,8 @@ impl KeyOrder {
 
     /// Before [`enter`](Self::enter) for a message that was delivered before: if a later one was found out, that one has only
     /// followed it.
-    pub(super) fn enter_given_back(&mut self, sequence: u64, content: Content<'_>) {
-        let key = self.order.key_hash(content).and_then(|key_hash| self.key_order.get_mut(&key_hash));
+    pub(super) fn enter_given_back<'a>(&mut self, sequence: u64, message: impl Keyed<'a>) {
+        let key = self.order.key_hash(message).and_then(|key_hash| self.key_order.get_mut(&key_hash));
         if let Some(key) =
             key.filter(|key| key.is_found && sequence < key.out && !self.of.contains_key(&sequence))
         {
@@ -369,15 +368,12 @@ mod tests {
     #[test]
     fn one_key_that_is_never_done_stops_the_cursor_but_not_the_other_keys() {
         let mut key_order = KeyOrder::new(Arc::new(Order::parse("by body").unwrap()));
-        assert_eq!(key_order.enter(0, b"hot".into(), false), Turn::Now);
+        assert_eq!(key_order.enter(0, b"hot", false), Turn::Now);
         let most = BEHIND_MAX as u64;
-        assert!((1..=most).all(|sequence| key_order.enter(sequence, b"hot".into(), false) == Turn::Later));
-        assert_eq!(
-            (key_order.enter(most + 1, b"hot".into(), false), key_order.is_stuck()),
-            (Turn::Stuck, true)
-        );
-        assert_eq!(key_order.enter(most + 1, b"cold".into(), false), Turn::Now);
-        assert_eq!(key_order.enter(most + 2, b"hot".into(), true), Turn::Later, "it was delivered before");
+        assert!((1..=most).all(|sequence| key_order.enter(sequence, b"hot", false) == Turn::Later));
+        assert_eq!((key_order.enter(most + 1, b"hot", false), key_order.is_stuck()), (Turn::Stuck, true));
+        assert_eq!(key_order.enter(most + 1, b"cold", false), Turn::Now);
+        assert_eq!(key_order.enter(most + 2, b"hot", true), Turn::Later, "it was delivered before");
         key_order.complete(0, 1);
         assert_eq!(
             (key_order.take_wakeup(), key_order.is_stuck(), key_order.take_next()),
@@ -392,9 +388,9 @@ mod tests {
         let mut keys = KeyOrder::new(Arc::new(Order::parse("by body").unwrap()));
         keys.expect(1);
         assert_eq!(keys.first_unknown(), Some(1));
-        keys.enter_out(1, Some(b"k".into()));
-        keys.enter_given_back(0, b"k".into());
-        let turns = [0, 2, 1].map(|sequence| keys.enter(sequence, b"k".into(), true));
+        keys.enter_out(1, Some(b"k"));
+        keys.enter_given_back(0, b"k");
+        let turns = [0, 2, 1].map(|sequence| keys.enter(sequence, b"k", true));
         assert_eq!((turns, keys.first_unknown()), ([Turn::Now, Turn::Later, Turn::Later], None));
         keys.complete(0, 1);
         assert_eq!(keys.take_next(), Some(1));
@@ -405,9 +401,7 @@ mod tests {
         let mut keys = KeyOrder::new(Arc::new(Order::parse("by body").unwrap()));
         let take = |keys: &mut KeyOrder, whole_keys, sequences: &[u64]| {
             keys.begin_take(whole_keys);
-            Vec::from_iter(
-                sequences.iter().copied().filter(|it| keys.enter(*it, b"k".into(), true) == Turn::Now),
-            )
+            Vec::from_iter(sequences.iter().copied().filter(|it| keys.enter(*it, b"k", true) == Turn::Now))
         };
         assert_eq!(take(&mut keys, true, &[0, 1, 2]), [0, 1, 2]);
         assert!(take(&mut keys, true, &[3]).is_empty(), "its group is in flight");

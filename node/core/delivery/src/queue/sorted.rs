@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bruit_journal::{Run, checkpoint::HeldRange};
 use bruit_policy::Sort;
-use bruit_wire::nsq::{self, MessageView};
+use bruit_wire::nsq;
 use bytes::Bytes;
 
 use super::{
@@ -28,7 +28,13 @@ use super::{
         Reader,
     },
 };
-use crate::{tail::Tail, tracks::Tracks};
+use crate::{
+    key_cache::KeyReader,
+    picks::{PICKED_OVERHEAD, Pick},
+    read_cache::BUDGET_MIN,
+    tail::Tail,
+    tracks::Tracks,
+};
 
 /// With so many ranges of waiting messages, the oldest are delivered first until there are fewer.
 const RANGES_MAX: usize = 100_000;
@@ -58,19 +64,48 @@ pub(super) struct Sorter {
     has_left_some: bool,
     /// What a track that was passed over needs.
     wanted: Option<(Run, Reader)>,
+    /// `None` unless this turn keeps messages.
+    keeper: Option<Keeper>,
+}
+
+/// Keeps the first messages of each key while they are sorted behind a long backlog. Their turn comes soon, and they would be the
+/// most costly ones to read again.
+#[derive(Debug)]
+struct Keeper {
+    pick: Pick,
+    /// The bytes that all keys may have, and those that are left of them.
+    room: usize,
+    left: usize,
+}
+
+impl Keeper {
+    /// Look at a message that comes after about so many `deliveries`.
+    fn see(&mut self, sequence: u64, frame: &[u8], deliveries: u64) {
+        let size = frame.len() + PICKED_OVERHEAD;
+        if deliveries.saturating_mul(size as u64) <= self.room as u64 && self.pick.bytes() + size <= self.left
+        {
+            self.pick.push(sequence, frame);
+        }
+    }
 }
 
 impl Sorter {
+    pub(super) const fn tracks(&self) -> &Tracks {
+        &self.tracks
+    }
+
     /// Put a record's messages on their tracks, up to `end`. Return the rest of it. Those from the cursor have no `attempts`.
-    fn add(&mut self, mut record: Current, end: u64, attempts: Option<u16>) -> Current {
+    fn add(&mut self, mut record: Current, end: u64, attempts: Option<u16>, keys: &KeyReader) -> Current {
         let (end, mut len) = (end.min(record.end), 0);
         for (sequence, frame) in (record.next..end).zip(nsq::message_frames(&record.frames)) {
-            let class =
-                MessageView::parse_frame(frame).map_or(0, |message| self.sort.class(message.content()));
+            let class = self.sort.class(keys.message(sequence, frame));
             // One that came back unseen has used no attempt, but has had its turn.
             let is_retry =
                 attempts.is_some_and(|attempts| attempts > 0 || self.tracks.has_passed(class, sequence));
-            self.tracks.add(class, sequence, is_retry);
+            let rounds = self.tracks.add(class, sequence, is_retry);
+            if let Some(keeper) = self.keeper.as_mut().filter(|_| !is_retry) {
+                keeper.see(sequence, frame, rounds.saturating_mul(self.tracks.in_turn() as u64));
+            }
             len += frame.len();
         }
         self.room = self.room.saturating_sub(len.max(IDLE_STEP));
@@ -88,6 +123,7 @@ impl Queue {
             return;
         }
         self.requeued.enter_line(FRONT);
+        self.cache.clear();
         self.sorter = sort.map(|sort| {
             let tracks = if matches!(*sort, Sort::Fair(_)) { Tracks::in_turns() } else { Tracks::by_rank() };
             let tracks = if self.is_amqp() { tracks.with_retries_in_place() } else { tracks };
@@ -99,8 +135,13 @@ impl Queue {
                 is_due: true,
                 has_left_some: false,
                 wanted: None,
+                keeper: None,
             })
         });
+    }
+
+    pub(super) fn sorts_by_json(&self) -> bool {
+        self.sorter.as_ref().is_some_and(|sorter| sorter.sort.key().is_json())
     }
 
     /// Note that there may be more to sort, and return whether the channel sorts.
@@ -152,11 +193,15 @@ impl Queue {
             self.requeued.put(Unsorted, first, end - first, 0);
         }
 
+        sorter.keeper = self.keeper(&sorter.tracks, tail);
         // Neither kind waits for the other: after a restart the old ones may be millions.
         sorter.room = TURN / 2;
         let old = self.sort_old(&mut sorter, tail);
         sorter.room += TURN / 2;
         let new = self.sort_new(&mut sorter, tail);
+        if let Some(keeper) = sorter.keeper.take() {
+            self.cache.offer(keeper.pick);
+        }
         sorter.is_due = [&old, &new].contains(&&Err(Stop::Turn));
         let outcome = if new == Err(Stop::Turn) { new } else { old.and(new) };
         sorter.behind_since = outcome.is_err().then(|| sorter.behind_since.unwrap_or(now));
@@ -166,6 +211,13 @@ impl Queue {
         self.sorter = Some(sorter);
         self.forget_gone();
         outcome
+    }
+
+    fn keeper(&self, tracks: &Tracks, tail: &Tail) -> Option<Keeper> {
+        // A short backlog is delivered from the topic's memory.
+        let is_long = || self.requeued.messages().saturating_mul(tail.mean_size()) > BUDGET_MIN as u64;
+        let (room, used) = (tracks.in_turn() > 1 && is_long()).then(|| self.cache.room_for_picks())?;
+        Some(Keeper { pick: Pick::default(), room, left: room.checked_sub(used)? })
     }
 
     /// Make sure that a message waits with the highest priority. Other nodes hold theirs back for it, so it must not be one that a
@@ -193,7 +245,7 @@ impl Queue {
             let end = range.first + range.count;
             let missing = || Current { next: range.first, end: range.first + 1, frames: Bytes::new() };
             let record = self.record_of(range.first, tail)?.unwrap_or_else(missing);
-            let rest = sorter.add(record, end, Some(range.attempts));
+            let rest = sorter.add(record, end, Some(range.attempts), &self.keys);
             self.requeued.move_range(Unsorted, range.first..rest.next, Sorted);
             self.cache.set_bookmark(Some(rest));
         }
@@ -216,7 +268,7 @@ impl Queue {
                 }
             };
             let (first, end) = (record.next, record.end);
-            sorter.add(record, end, None);
+            sorter.add(record, end, None, &self.keys);
             self.requeued.put(Sorted, first, end - first, 0);
             self.cursor.pass(end);
         }

@@ -6,7 +6,7 @@
 //! A record has one checksum. The pieces of a long one get checksums of their own while it is read whole, so nothing is ever
 //! delivered unchecked.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
 
 use bruit_wire::TopicKey;
 use bytes::Bytes;
@@ -14,11 +14,14 @@ use bytes::Bytes;
 use super::{Placed, ReadBack, Store};
 use crate::{
     index::Run,
+    ranges::RangeSet,
     record::{Found, Record, Span, Walk},
 };
 
 /// Bytes of a piece, unless one message has more.
 const PIECE: u32 = 4096;
+/// Wanted pieces are read together across a gap of so many bytes. Reads cover whole blocks, and so some of it anyway.
+const GAP_MAX: u32 = 2 * PIECE;
 /// Bytes of all maps. They cover about 200 times as much.
 const MAPS_MAX: usize = 8 * 1024 * 1024;
 /// What a map takes beside its pieces, bytes.
@@ -120,19 +123,46 @@ impl RunMap {
         self.end = span.end();
     }
 
-    /// The piece with a message and those behind it within so many `bytes`, each with its numbers.
-    fn from(&self, sequence: u64, bytes: u32) -> Vec<(Piece, Span)> {
-        if !(self.first..self.end).contains(&sequence) {
-            return Vec::new();
-        }
+    /// Which piece has a message.
+    fn index_of(&self, sequence: u64) -> Option<usize> {
+        let behind = self.pieces.partition_point(|it| self.first + u64::from(it.after) <= sequence);
+        behind.checked_sub(1).filter(|_| sequence < self.end)
+    }
+
+    /// The numbers of a piece.
+    fn span(&self, index: usize) -> Span {
         let first_of =
             |index| self.pieces.get(index).map_or(self.end, |it: &Piece| self.first + u64::from(it.after));
-        let start = self.pieces.partition_point(|it| self.first + u64::from(it.after) <= sequence) - 1;
+        Span { first: first_of(index), count: (first_of(index + 1) - first_of(index)) as u32 }
+    }
+
+    /// The piece with a message and those behind it within so many `bytes`.
+    fn from(&self, sequence: u64, bytes: u32) -> Option<Range<usize>> {
+        let start = self.index_of(sequence)?;
         let limit = self.pieces[start].offset.saturating_add(bytes);
-        let end = self.pieces.partition_point(|it| it.offset + it.len <= limit).max(start + 1);
-        let span =
-            |index| Span { first: first_of(index), count: (first_of(index + 1) - first_of(index)) as u32 };
-        (start..end).map(|index| (self.pieces[index], span(index))).collect()
+        Some(start..self.pieces.partition_point(|it| it.end() <= limit).max(start + 1))
+    }
+
+    /// The pieces with these messages, in groups that are each one read.
+    fn with(&self, numbers: &RangeSet) -> Option<Vec<Range<usize>>> {
+        let mut reads = Vec::<Range<usize>>::new();
+        for (first, end) in numbers.iter() {
+            let pieces = self.index_of(first)?..self.index_of(end - 1)? + 1;
+            let offset = self.pieces[pieces.start].offset;
+            match reads.last_mut() {
+                Some(last) if offset.saturating_sub(self.pieces[last.end - 1].end()) <= GAP_MAX => {
+                    last.end = pieces.end
+                }
+                _ => reads.push(pieces),
+            }
+        }
+        Some(reads)
+    }
+}
+
+impl Piece {
+    const fn end(self) -> u32 {
+        self.offset + self.len
     }
 }
 
@@ -167,14 +197,37 @@ impl Store {
         sequence: u64,
         bytes: u32,
     ) -> Option<Vec<ReadBack>> {
-        let map = Arc::clone(self.maps.lock().maps.get(&key(run))?);
-        let pieces = map.from(sequence, bytes);
-        let start = pieces.first()?.0.offset;
-        let end = pieces.last().map(|(last, _)| last.offset + last.len)?;
+        let map = self.map_of(run)?;
+        self.read_pieces(topic, run, &map, map.from(sequence, bytes)?).await
+    }
+
+    /// The same for the messages with these `numbers`, and those that share a read with them.
+    pub async fn read_parts(&self, topic: &TopicKey, run: &Run, numbers: &RangeSet) -> Option<Vec<ReadBack>> {
+        let map = self.map_of(run)?;
+        let mut found = Vec::new();
+        for pieces in map.with(numbers)? {
+            found.append(&mut self.read_pieces(topic, run, &map, pieces).await?);
+        }
+        Some(found)
+    }
+
+    fn map_of(&self, run: &Run) -> Option<Arc<RunMap>> {
+        self.maps.lock().maps.get(&key(run)).cloned()
+    }
+
+    async fn read_pieces(
+        &self,
+        topic: &TopicKey,
+        run: &Run,
+        map: &RunMap,
+        pieces: Range<usize>,
+    ) -> Option<Vec<ReadBack>> {
+        let (start, end) = (map.pieces[pieces.start].offset, map.pieces[pieces.end - 1].end());
         let (buffer, stamp) = self.read_at(run.segment, start, (end - start) as usize).await.ok()?;
 
         let mut found = Vec::new();
-        for (Piece { offset, len, content, .. }, numbers) in pieces {
+        for index in pieces {
+            let (Piece { offset, len, content, .. }, numbers) = (map.pieces[index], map.span(index));
             let bytes = buffer.get((offset - start) as usize..)?.get(..len as usize)?;
             let mut next = numbers.first;
             let mut add = |span: Span, frames| {

@@ -311,6 +311,11 @@ async fn each_message_is_read_once_and_in_order_however_its_records_lie() {
             for number in run.span.first..run.span.end() {
                 let part = store.read_part(&topic, run, number, 1).await;
                 assert!(part.is_none_or(|records| records.iter().any(|it| it.span.first == number)));
+                let wanted = [run.span.first, number];
+                let parts =
+                    store.read_parts(&topic, run, &wanted.map(|it| it..it + 1).into_iter().collect()).await;
+                let firsts = parts.map(|records| Vec::from_iter(records.iter().map(|it| it.span.first)));
+                assert!(firsts.is_none_or(|all| all.is_sorted() && wanted.iter().all(|it| all.contains(it))));
             }
         }
     }

@@ -118,13 +118,14 @@ impl World {
 
     /// Read back what the queue waits for, while it may go on with something else.
     fn read(&mut self, run: &Run, reader: crate::queue::Reader) {
+        let extent = self.queue.extent(run, reader, &self.tail);
         let run = self.tail.run_from(run.span.first).unwrap();
         let records = self.disk.range(run.span.first..run.span.end()).map(|(_, (span, frames))| ReadBack {
             span: *span,
             due: 0,
             frames: frames.clone(),
         });
-        self.queue.loaded(reader, records.collect());
+        self.queue.loaded(&extent, records.collect());
     }
 
     fn take(&mut self, client: u64, messages: u64) -> Vec<u64> {

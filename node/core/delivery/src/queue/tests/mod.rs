@@ -10,6 +10,7 @@ mod gates;
 mod hot_keys;
 mod model;
 mod reads;
+mod shared_keys;
 mod sorted;
 
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ use bruit_wire::{MessageId, TopicKey, nsq};
 use bytes::BytesMut;
 
 use super::{
-    Moment, Output, Queue, Reader,
+    Extent, Moment, Output, Queue, Reader,
     delivery::{Stop, Want},
     filter::Rules,
     storage::Storage,
@@ -133,13 +134,22 @@ impl Bench {
     }
 
     fn read_back(&mut self, run: &Run, reader: Reader) {
-        let bytes = if reader == Reader::Cursor { u32::MAX } else { self.queue.size_read(run) };
-        let whole = self.tail.run_from(run.span.first).unwrap().span;
-        let records =
-            Vec::from_iter(self.disk.range(whole.first..whole.end()).map(|(_, record)| record.clone()));
-        let records = excerpt(&records, run.span.first, bytes);
+        let extent = self.queue.extent(run, reader, &self.tail);
+        let own = [self.tail.run_from(run.span.first).unwrap()];
+        let runs = if let Extent::Runs(runs, _) = &extent { &runs[..] } else { &own };
+        let stored = runs.iter().flat_map(|run| self.disk.range(run.span.first..run.span.end()));
+        let records = Vec::from_iter(stored.map(|(_, record)| record.clone()));
+        let records = match &extent {
+            Extent::Run => excerpt(&records, run.span.first, u32::MAX),
+            Extent::Bytes(bytes) => excerpt(&records, run.span.first, *bytes),
+            Extent::Parts(_, numbers) => {
+                let is_wanted = |it: &ReadBack| numbers.count_within(it.span.first, it.span.end()) > 0;
+                records.iter().flat_map(|record| record.pieces(4096)).filter(is_wanted).collect()
+            }
+            Extent::Runs(..) => records,
+        };
         self.read += records.iter().map(|record| record.frames.len() as u64).sum::<u64>();
-        self.queue.loaded(reader, records);
+        self.queue.loaded(&extent, records);
     }
 
     /// The numbers of the first batch that a consumer gets, if it waits for the disk.

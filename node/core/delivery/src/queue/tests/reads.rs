@@ -1,6 +1,6 @@
 //! A backlog on disk is read about once, in whatever order its messages are wanted.
 
-use bruit_journal::ranges::RangeSet;
+use bruit_journal::{Span, ranges::RangeSet, store::ReadBack};
 
 use super::{BY_KEY, Bench, CLIENT};
 use crate::queue::{
@@ -115,4 +115,58 @@ fn the_backlog_of_one_key_or_of_a_few_is_read_once() {
 fn more_keys_than_runs_fit_do_not_cost_a_run_for_each_message() {
     // A run has 200 of these messages.
     keys_far_apart(20, 400).expect_readings(2);
+}
+
+/// A channel with `fair` and 14 MB on disk, and each message's tenant. The n-th of 200 tenants has a share of about 1/n.
+fn unequal_tenants() -> (Bench, Vec<usize>) {
+    let golden = |number: u32| (f64::from(number) * 0.618_033_988_75).fract();
+    let tenants = Vec::from_iter((0..60_000).map(|number| 200_f64.powf(golden(number)) as usize));
+    let mut bench = Bench::new(None);
+    bench.publish(&tenants, 200);
+    bench.evict();
+    bench.sort_by(Some("fair"));
+    (bench, tenants)
+}
+
+#[test]
+fn unequal_tenants_keep_their_turns_and_cost_few_readings() {
+    let (mut bench, tenants) = unequal_tenants();
+    // For each tenant: its deliveries, and its last message.
+    let (mut seen, mut round) = ([(0, 0); 200], 0);
+    for came in 0..tenants.len() {
+        let batch = bench.take(1, false);
+        let (turns, last) = &mut seen[tenants[batch[0] as usize - 1]];
+        assert!(*last < batch[0] && round <= *turns + 3, "turn {turns} in round {round}");
+        (*turns, *last, round) = (*turns + 1, batch[0], round.max(*turns + 1));
+        bench.finish(&batch);
+        assert!(bench.tail.read_cache.bytes() <= 4 * MIB);
+        assert!(came != 5_000 || bench.read < u64::from(bench.written) * 3 / 2, "sorting keeps the first");
+    }
+    assert!(bench.take(1, false).is_empty());
+    bench.expect_readings(6);
+}
+
+#[test]
+fn a_channel_that_reads_much_does_not_push_out_what_another_has_picked() {
+    let reads = |has_neighbour| {
+        let (mut bench, _) = unequal_tenants();
+        let other = bench.tail.read_cache.clone();
+        other.join();
+        let records = Vec::from_iter(bench.disk.values().cloned());
+        for some in records.chunks(10).cycle().take(150) {
+            let batch = bench.take(200, false);
+            bench.finish(&batch);
+            if has_neighbour {
+                let shifted = |it: &ReadBack| ReadBack {
+                    span: Span { first: it.span.first + (1 << 30), ..it.span },
+                    ..it.clone()
+                };
+                other.add(&Vec::from_iter(some.iter().map(shifted)));
+            }
+            assert!(other.bytes() <= 4 * MIB);
+        }
+        bench.read
+    };
+    let (alone, beside) = (reads(false), reads(true));
+    assert!(beside < alone * 3 / 2, "{beside} bytes, and {alone} alone");
 }

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::*;
 
 impl Bench {
-    fn sort_by(&mut self, key: Option<&str>) {
+    pub(super) fn sort_by(&mut self, key: Option<&str>) {
         let policy = |key: &str| Policy { pattern: "t/*".into(), key: key.into(), value: "by upto:|".into() };
         self.queue.follow_sort(Policies::new(key.map(policy).into_iter()).sort("t", "c"));
     }
