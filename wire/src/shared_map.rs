@@ -112,6 +112,17 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 }
 
+impl<K: Ord + Clone, V: Clone + Default> SharedMap<K, Arc<V>> {
+    /// Change the value of a key, which begins as the default. It stays only if `change` returns true. A value is copied only if a
+    /// clone of the map has it too.
+    pub fn edit(&mut self, key: K, change: impl FnOnce(&mut V) -> bool) {
+        let mut value = self.set(key.clone(), None).unwrap_or_default();
+        if change(Arc::make_mut(&mut value)) {
+            self.set(key, Some(value));
+        }
+    }
+}
+
 /// An iterator whose length is known.
 struct Counted<I> {
     left: usize,

@@ -69,6 +69,29 @@ class Apart(AmqpCase):
         for node in (binder, publisher):
             until("the topics are gone", lambda: not {"amq.x.deleted", "amq.x.auto-delete"} & set(node.get("/topics")["topics"]))  # noqa: B023
 
+    def test_a_late_binding_leads_on_through_those_that_were_known(self):
+        binder, publisher = self.mesh(2, "--copies=1")
+        channel = self.channel(binder)
+        outer, inner = new_exchange(channel, "fanout"), new_exchange(channel, "fanout")
+        known, late = bound_queue(channel, inner), new_queue(channel)
+        publisher.stop()
+        channel.call("exchange.bind", destination=inner, source=outer)
+        channel.call("queue.bind", queue=late, exchange=inner)
+        binder.stop()
+
+        publisher = self.again(publisher)
+        confirm(self.channel(publisher), "", b"owed", exchange=outer)
+        binder = self.again(binder)
+        binder.post(f"/mesh/join?peer={publisher.gossip}")
+        channel, got = self.channel(binder), {known: [], late: []}
+
+        def has_arrived(queue):
+            got[queue] += bodies(channel.take_all(queue))
+            return got[queue]
+
+        until("both have it", lambda: has_arrived(late) and has_arrived(known))
+        self.assertEqual(got, {known: [b"owed"], late: [b"owed"]})
+
     def test_a_node_that_retires_before_it_hears_of_a_binding_is_reported(self):
         binder, *others = self.mesh(3)
         channel = self.channel(binder)

@@ -50,19 +50,21 @@ pub(super) struct Index {
 impl Index {
     pub(super) fn new(policies: impl Iterator<Item = Policy>) -> Self {
         let mut groups = BTreeMap::<String, Vec<Policy>>::new();
-        for policy in policies {
-            groups.entry(group_of(&policy.pattern).to_owned()).or_default().push(policy);
-        }
         let mut index = Self::default();
+        for policy in policies {
+            if is_route(&policy.key) {
+                index.routes.set(&policy.pattern, &policy.key, Some(&policy.value));
+            } else {
+                groups.entry(group_of(&policy.pattern).to_owned()).or_default().push(policy);
+            }
+        }
         groups.into_iter().for_each(|(group, policies)| index.replace(&group, policies));
         index
     }
 
     /// Replace the policies of a [group](group_of).
     pub(super) fn replace(&mut self, group: &str, policies: Vec<Policy>) {
-        debug_assert!(policies.iter().all(|policy| group_of(&policy.pattern) == group));
-        let (routes, policies): (Vec<_>, _) = policies.into_iter().partition(|policy| is_route(&policy.key));
-        self.routes.replace(group, &routes);
+        debug_assert!(policies.iter().all(|it| group_of(&it.pattern) == group && !is_route(&it.key)));
         match named_topic(group) {
             Some(topic) => self.replace_named(topic, policies),
             None => self.replace_general(group, policies),
@@ -147,7 +149,7 @@ impl Index {
         self.declared.get(topic).map_or(&[], |entries| entries)
     }
 
-    /// Those of a [group](group_of), without routes.
+    /// Those of a [group](group_of).
     pub(super) fn group(&self, group: &str) -> impl Iterator<Item = &Entry> + use<'_> {
         let general = self.general.get(group).into_iter().flat_map(|entries| entries.iter());
         self.naming(group).iter().chain(self.declared(group)).chain(general)
@@ -207,6 +209,7 @@ pub fn named_topic(pattern: &str) -> Option<&str> {
 }
 
 /// What the policies that are replaced together have in common: the topic that their patterns name, or else the very pattern.
+/// Routes are in no group.
 pub fn group_of(pattern: &str) -> &str {
     named_topic(pattern).unwrap_or(pattern)
 }

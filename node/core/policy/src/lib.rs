@@ -245,6 +245,21 @@ impl Policies {
                 copying = Arc::default();
             }
         }
+        self.with_index(index, copying)
+    }
+
+    /// The same policies, with these routes set or removed. Each is given as its source, and its policy's key and value.
+    #[must_use]
+    pub fn with_routes<'a>(
+        &self,
+        changed: impl Iterator<Item = (&'a str, &'a str, Option<&'a str>)>,
+    ) -> Self {
+        let mut index = self.index.clone();
+        changed.for_each(|(source, key, value)| index.routes.set(source, key, value));
+        self.with_index(index, Arc::clone(&self.copying))
+    }
+
+    fn with_index(&self, index: Index, copying: Arc<()>) -> Self {
         let (gates, ordered, home_rule) = (self.gates.clone(), self.ordered.clone(), self.home_rule());
         Self { gates, ordered, home_rule, ..Self::summed_up(index, self.keeps_all, copying) }
     }
@@ -259,7 +274,7 @@ impl Policies {
         Arc::ptr_eq(&self.copying, &other.copying) && self.keeps_all == other.keeps_all
     }
 
-    /// The policies whose pattern names this very topic.
+    /// The policies whose pattern names this very topic, without routes and defaults.
     pub fn naming(&self, topic: &str) -> impl Iterator<Item = &Policy> + use<'_> {
         self.index.naming(topic).iter().map(|(policy, _)| policy)
     }

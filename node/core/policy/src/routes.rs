@@ -13,6 +13,7 @@
 
 mod bound;
 mod globs;
+mod junction;
 mod paths;
 mod table;
 

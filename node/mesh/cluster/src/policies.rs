@@ -11,7 +11,7 @@ use crate::{
     handle::MeshHandle,
 };
 
-pub use crate::changes::policies::{Setting, Unset, followed, in_group};
+pub use crate::changes::policies::{Setting, Unset, followed, in_group, value_of};
 pub use crate::changes::policies::{of, uncovered, warn_of_patterns};
 
 /// Have the broker follow the policies as they are now: those of the mesh, and those `configured` for this node. Return the

@@ -75,12 +75,9 @@ mod tests {
         );
         let moves = |(channel, topic)| policies.moves_dead_letters(("a", channel), topic);
         assert_eq!([("amqp", "failed"), ("c", "failed"), ("amqp", "sound")].map(moves), [true, false, false]);
-        for changed in ["a", "amq.x.more"] {
-            assert_eq!(
-                policies.with_groups([(changed, vec![])].into_iter()).dead_letter_sources("failed").count(),
-                0
-            );
-        }
+        let undeclared = policies.with_groups([("a", vec![])].into_iter());
+        let unbound = policies.with_routes([("amq.x.more", "route:failed:1", None)].into_iter());
+        assert_eq!([undeclared, unbound].map(|it| it.dead_letter_sources("failed").count()), [0, 0]);
     }
 
     #[test]

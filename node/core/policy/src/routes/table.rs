@@ -7,11 +7,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_wire::{SharedMap, TopicName, nsq::Content};
 
-use super::{Route, When, conditions, globs::Globs, is_source};
+use super::{Route, is_source, junction::Junction};
 use crate::{
-    Key, Only, Policies, Policy,
-    amqp::Bindings,
-    named_topic,
+    Policies, Policy, named_topic,
     patterns::{Channels, Patterns},
 };
 
@@ -28,26 +26,12 @@ pub enum TooWide {
     Bytes,
 }
 
-/// All routes. Parts are shared, so a copy for one changed source is cheap.
+/// All routes. Parts are shared, so a copy for one changed route is cheap.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Table {
     named: SharedMap<Arc<str>, Arc<Junction>>,
     /// Those with a `*` in their source.
     general: Patterns<Arc<Junction>>,
-}
-
-/// The routes with one source.
-#[derive(Debug, Default)]
-struct Junction {
-    source: String,
-    always: Vec<Route>,
-    otherwise: Vec<Route>,
-    conditional: Vec<(Route, Vec<Only>)>,
-    /// The places in `conditional`, by what the first condition asks of each key.
-    by_key: Vec<(Key, Globs<usize>)>,
-    bound: Vec<Route>,
-    /// The places in `bound`.
-    bindings: Bindings<usize>,
 }
 
 /// A topic that messages of a publish get to.
@@ -64,13 +48,23 @@ pub struct Reached<'a> {
 }
 
 impl Table {
-    /// Replace the routes of a source.
-    pub(crate) fn replace(&mut self, source: &str, policies: &[Policy]) {
-        let junction = (!policies.is_empty()).then(|| Arc::new(Junction::new(source, policies)));
-        match named_topic(source) {
-            Some(topic) => self.named.set(topic.into(), junction),
-            None => self.general.set(source, junction),
+    /// Set the value of a route's policy, or remove that with `None`. One that this version does not understand counts as removed.
+    pub(crate) fn set(&mut self, source: &str, key: &str, value: Option<&str>) {
+        let policy =
+            value.map(|it| Policy { pattern: source.to_owned(), key: key.to_owned(), value: it.to_owned() });
+        let route = policy.and_then(|policy| Route::of(&policy).ok());
+        let change = |junction: &mut Junction| {
+            junction.set(key, route);
+            junction.source().is_some()
         };
+        match named_topic(source) {
+            Some(topic) => self.named.edit(topic.into(), change),
+            None => {
+                let mut junction = self.general.set(source, None).unwrap_or_default();
+                let stays = change(Arc::make_mut(&mut junction));
+                self.general.set(source, stays.then_some(junction));
+            }
+        }
     }
 
     /// Whether any route leads away from a topic.
@@ -89,8 +83,8 @@ impl Table {
     }
 
     fn junctions<'a, 't>(&'a self, topic: &'t str) -> impl Iterator<Item = &'a Junction> + use<'a, 't> {
-        let general =
-            self.general.candidates(topic, Channels::None).filter(move |it| is_source(&it.source, topic));
+        let general = self.general.candidates(topic, Channels::None);
+        let general = general.filter(move |it| it.source().is_some_and(|source| is_source(source, topic)));
         self.named.get(topic).into_iter().chain(general).map(|junction| &**junction)
     }
 
@@ -101,60 +95,6 @@ impl Table {
             stores,
             messages: Vec::new(),
             junctions: self.junctions(topic.as_str()).collect(),
-        }
-    }
-}
-
-impl Junction {
-    /// Those of `policies` that this version understands.
-    fn new(source: &str, policies: &[Policy]) -> Self {
-        let mut junction = Self { source: source.to_owned(), ..Self::default() };
-        for route in policies.iter().filter_map(|policy| Route::of(policy).ok()) {
-            match &route.when {
-                When::Always => junction.always.push(route),
-                When::Otherwise => junction.otherwise.push(route),
-                When::Only(text) => junction.add_conditional(conditions(text), route),
-                When::Bound(binding) => {
-                    junction.bindings.add(binding.clone(), junction.bound.len());
-                    junction.bound.push(route);
-                }
-            }
-        }
-        junction
-    }
-
-    fn routes(&self) -> impl Iterator<Item = &Route> {
-        let conditional = self.conditional.iter().map(|(route, _)| route);
-        self.always.iter().chain(&self.otherwise).chain(conditional).chain(&self.bound)
-    }
-
-    fn has_conditions(&self) -> bool {
-        !self.conditional.is_empty() || !self.bound.is_empty()
-    }
-
-    fn add_conditional(&mut self, conditions: Vec<Only>, route: Route) {
-        let Some(first) = conditions.first() else { return };
-        let at = self.by_key.iter().position(|(key, _)| *key == first.key).unwrap_or_else(|| {
-            self.by_key.push((first.key.clone(), Globs::default()));
-            self.by_key.len() - 1
-        });
-        for value in &first.values {
-            self.by_key[at].1.add(value, first.are_patterns, self.conditional.len());
-        }
-        self.conditional.push((route, conditions));
-    }
-
-    /// Add the routes with conditions that a message meets.
-    fn add_fitting<'a>(&'a self, content: Content<'_>, taken: &mut Vec<&'a Route>) {
-        if !self.bound.is_empty() {
-            taken.extend(self.bindings.fitting(content.headers).map(|place| &self.bound[*place]));
-        }
-        for (key, places) in &self.by_key {
-            let Some(value) = key.read(content) else { continue };
-            let candidates = places.candidates(&value).map(|place| &self.conditional[*place]);
-            taken.extend(
-                candidates.filter(|(_, all)| all.iter().all(|it| it.fits(content))).map(|(route, _)| route),
-            );
         }
     }
 }
@@ -227,9 +167,9 @@ impl Policies {
                 junctions.iter().for_each(|junction| junction.add_fitting(content, &mut taken));
                 taken.retain(|route| !is_void(route));
                 if taken.is_empty() {
-                    taken.extend(junctions.iter().flat_map(|junction| &junction.otherwise));
+                    taken.extend(junctions.iter().flat_map(|junction| junction.otherwise()));
                 }
-                taken.extend(junctions.iter().flat_map(|junction| &junction.always));
+                taken.extend(junctions.iter().flat_map(|junction| junction.always()));
 
                 for route in taken.drain(..).filter(|route| !is_void(route)) {
                     let there = *places.entry(&route.target).or_insert_with(|| {
@@ -256,8 +196,23 @@ impl Policies {
 
 #[cfg(test)]
 mod tests {
+    use proptest::{collection::vec, prelude::*, sample::select};
+
     use super::*;
     use crate::tests::policy;
+
+    const VALUES: &[&str] = &[
+        "all",
+        "otherwise",
+        "only body = x,xy",
+        "only body ~ x*,x*y",
+        "only upto:y = x",
+        "bound",
+        "bound key=",
+        "bound pattern=%23",
+        "bound any a=1 a=1",
+        "unknown to this version",
+    ];
 
     /// Each topic that `bodies` get to from `topic`, with their places.
     fn reached(policies: &Policies, topic: &str, bodies: &[&str]) -> Option<Vec<String>> {
@@ -296,8 +251,38 @@ mod tests {
             ["a route:b all", "b route:c all", "c route:a all", "c route:b all"].into_iter().map(policy),
         );
         assert_eq!(reached(&policies, "a", &["x", "y"]).unwrap(), ["b [0, 1]", "c [0, 1]"]);
-        let without = policies.with_groups([("b", Vec::new())].into_iter());
+        let without = policies.with_routes([("b", "route:c", None)].into_iter());
         assert_eq!(reached(&without, "a", &["x"]).unwrap(), ["b [0]"]);
+    }
+
+    #[test]
+    fn one_changed_route_among_many_leaves_the_others_where_they_are() {
+        let route = |number| policy(&format!("a route:t{number} only body = {number}"));
+        let before = Policies::new((0..1000).map(route));
+        let after = before.with_routes([("a", "route:t7", Some("only body = new"))].into_iter());
+        let is_shared = |(old, new): &(&Route, &Route)| std::ptr::eq(*old, *new);
+        assert_eq!(before.routes_from("a").zip(after.routes_from("a")).filter(is_shared).count(), 999);
+        assert_eq!(reached(&before, "a", &["7", "new"]).unwrap(), ["t7 [0]"]);
+        assert_eq!(reached(&after, "a", &["7", "new"]).unwrap(), ["t7 [1]"]);
+    }
+
+    proptest! {
+        #[test]
+        fn routes_that_follow_changes_are_like_new_ones(
+            changes in vec(("a|a\\*", "route:t[0-3]", prop::option::weighted(0.7, select(VALUES))), 0..40),
+        ) {
+            let (mut policies, mut all) = (Policies::default(), BTreeMap::new());
+            for (source, key, value) in &changes {
+                policies = policies.with_routes([(&**source, &**key, *value)].into_iter());
+                all.insert((source, key), *value);
+                let written = all.iter().filter_map(|((source, key), value)| Some(format!("{source} {key} {}", (*value)?)));
+                let new = Policies::new(written.map(|it| policy(&it)));
+                for body in ["x", "xy", "z"] {
+                    prop_assert_eq!(reached(&policies, "a", &[body]), reached(&new, "a", &[body]));
+                }
+                prop_assert_eq!(policies.is_routed("a"), new.is_routed("a"));
+            }
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use bruit_env::exit::Exiting;
 use bruit_gossip::{Mesh, Name, Now, PolicyEdit, Step, View};
 use bruit_policy::{
     ARRANGEMENTS, Gates, HomeRule, Implied, Policies, Policy, SQS_HOME, Touched, glob_for, group_of,
-    is_stricter, named_topic, plain_key,
+    is_route, is_stricter, named_topic, plain_key,
 };
 use bruit_wire::{ChannelName, TopicName};
 use tokio::time::timeout;
@@ -210,8 +210,13 @@ impl<'a> News<'a> {
         let patterns = |is_wanted: fn(&str) -> bool| {
             self.policies.iter().filter(move |it| is_wanted(&it.key)).map(|it| it.pattern.as_str())
         };
-        let groups = BTreeSet::from_iter(patterns(|_| true).map(group_of));
-        let after = before.with_groups(groups.into_iter().map(|it| (it, in_group(view, configured, it))));
+        let groups = BTreeSet::from_iter(patterns(|key| !is_route(key)).map(group_of));
+        let routes = self.policies.iter().filter(|it| is_route(&it.key));
+        let after = before
+            .with_groups(groups.into_iter().map(|it| (it, in_group(view, configured, it))))
+            .with_routes(
+                routes.map(|it| (&*it.pattern, &*it.key, value_of(view, configured, &it.pattern, &it.key))),
+            );
 
         // The policy of one channel can give its topic a home, which concerns all channels.
         let arranged = Touched::of(patterns(|key| ARRANGEMENTS.contains(&plain_key(key))));
@@ -252,9 +257,16 @@ pub fn of(view: &View, configured: &[Policy]) -> impl Iterator<Item = Policy> {
 
 /// Those of them in one [group](group_of).
 pub fn in_group(view: &View, configured: &[Policy], group: &str) -> Vec<Policy> {
-    let own = uncovered(view, configured).filter(|it| group_of(&it.pattern) == group);
-    let shared = view.policies_naming(group).filter(|it| group_of(&it.pattern) == group);
+    let belongs = |pattern: &str, key: &str| !is_route(key) && group_of(pattern) == group;
+    let own = uncovered(view, configured).filter(|it| belongs(&it.pattern, &it.key));
+    let shared = view.policies_naming(group).filter(|it| belongs(&it.pattern, &it.key));
     shared.map(followed).chain(own.cloned()).collect()
+}
+
+/// The value of one of them.
+pub fn value_of<'a>(view: &'a View, configured: &'a [Policy], pattern: &str, key: &str) -> Option<&'a str> {
+    let own = || configured.iter().rfind(|it| it.pattern == pattern && it.key == key).map(|it| &*it.value);
+    view.policy(pattern, key).map(|it| &*it.value).or_else(own)
 }
 
 /// Those of the `configured` policies for which the mesh has none with the same pattern and key.

@@ -279,9 +279,15 @@ impl Queues {
 /// The policies before and after a setting. Thousands of queues may each have their own, so those of other groups are taken
 /// as the broker has `followed` them.
 fn around(setting: &Setting, followed: &Policies, view: &View, configured: &[Policy]) -> [Policies; 2] {
-    let group = group_of(&setting.pattern);
+    let Setting { pattern, key, value } = setting;
+    if is_route(key) {
+        let values = [policies::value_of(view, configured, pattern, key), value.as_deref()];
+        return values
+            .map(|it| followed.with_routes([(&**pattern, &**key, it)].into_iter()).keeping_all(false));
+    }
+    let group = group_of(pattern);
     let before = policies::in_group(view, configured, group);
-    let others = before.iter().filter(|it| it.pattern != setting.pattern || it.key != setting.key);
+    let others = before.iter().filter(|it| it.pattern != *pattern || it.key != *key);
     let after = others.cloned().chain(setting.policy()).collect();
 
     [before, after].map(|list| followed.with_groups([(group, list)].into_iter()).keeping_all(false))

@@ -182,8 +182,9 @@ impl PublishRouter {
     pub fn link(&self, link: &Arc<Link>) {
         let mut links = self.links.0.lock();
         let OfTarget { index, all } = links.entry(link.target.clone()).or_default();
-        index.add(link.binding.clone(), Entry(Arc::clone(link)));
-        all.push(Entry(Arc::clone(link)));
+        let entry = Entry(Arc::clone(link));
+        index.add(&link.binding, &entry);
+        all.push(entry);
     }
 
     pub fn unlink(&self, link: &Arc<Link>) {

@@ -309,24 +309,11 @@ impl PublishRouter {
 
     /// Today's policies, with the bindings that a publish with this timestamp has missed and that have been removed since.
     fn policies_due(&self, routes: &LateRoutes, timestamp: i64) -> Arc<Policies> {
-        let policies = self.broker.policies();
         let owed =
             routes.bindings_missed_at(timestamp).filter(|it| !self.has_lost_target(&it.route, it.bound_ms));
-
-        let mut of_source = BTreeMap::<&str, BTreeMap<_, _>>::new();
-        let mut has_removed = false;
-        for FormerBinding { route, .. } in owed {
-            let in_force =
-                || policies.naming(&route.pattern).map(|it| ((&it.pattern, &it.key), it)).collect();
-            let all = of_source.entry(&route.pattern).or_insert_with(in_force);
-            has_removed |= all.insert((&route.pattern, &route.key), route).is_none();
-        }
-        if !has_removed {
-            return Arc::clone(&policies);
-        }
-        let changed =
-            of_source.into_iter().map(|(source, all)| (source, all.into_values().cloned().collect()));
-        Arc::new(policies.with_groups(changed))
+        let owed =
+            owed.map(|FormerBinding { route, .. }| (&*route.pattern, &*route.key, Some(&*route.value)));
+        Arc::new(self.broker.policies().with_routes(owed))
     }
 
     /// Whether the target of a binding has been deleted since that was made. Its successor is owed nothing.
