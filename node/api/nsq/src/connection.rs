@@ -447,7 +447,7 @@ impl Connection {
         let want = Want {
             whole_keys: false,
             client: self.client.id,
-            messages: self.session.ready.saturating_sub(self.client.in_flight.load(Ordering::Relaxed)),
+            messages: self.session.ready.saturating_sub(self.client.in_flight()),
             bytes: room.saturating_sub(output),
             timeout: clamp(self.session.msg_timeout),
             sample: if rate > 0 { Some(&mut sample) } else { None },

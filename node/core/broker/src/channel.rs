@@ -309,7 +309,7 @@ impl Channel {
         state.note_delivered(out.range(before..));
         state.spend(messages);
         self.show_priority(&state);
-        client.in_flight.fetch_add(messages, Ordering::Relaxed);
+        client.add_in_flight(messages);
         client.message_count.fetch_add(messages, Ordering::Relaxed);
         if messages > 0 {
             state.waiters.took(client, now);

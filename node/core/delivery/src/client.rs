@@ -17,7 +17,7 @@ use super::{
     proximity::{Location, Proximity},
     wait_queue::{Consumer, WaitState, Waiter},
 };
-use crate::signal::Signal;
+use crate::{changes::Reporter, signal::Signal};
 
 /// Added to the rank of a relay. Lower ranks are served first, and direct clients rank 0 to 2 by [`Proximity`].
 const RELAY_RANK: u8 = 3;
@@ -32,9 +32,9 @@ pub struct Client {
     /// Wakes the connection's task.
     pub signal: Arc<Signal>,
     /// Messages delivered to the client but not yet answered.
-    pub in_flight: AtomicU64,
+    in_flight: AtomicU64,
     /// The client's RDY.
-    pub ready: AtomicU64,
+    ready: AtomicU64,
     /// The client's message timeout, ms.
     pub msg_timeout: AtomicU32,
     /// Whether workers answer for its messages with receipts, which any node takes.
@@ -253,9 +253,44 @@ impl Client {
         self.waiter.set_patience(patience);
     }
 
+    /// The client's RDY.
+    pub fn ready(&self) -> u64 {
+        self.ready.load(Ordering::Relaxed)
+    }
+
+    pub fn set_ready(&self, count: u64) {
+        if self.ready.swap(count, Ordering::Relaxed) != count {
+            self.reporter().report();
+        }
+    }
+
+    /// Messages delivered to the client but not yet answered.
+    pub fn in_flight(&self) -> u64 {
+        self.in_flight.load(Ordering::Relaxed)
+    }
+
+    pub fn add_in_flight(&self, count: u64) {
+        if count > 0 {
+            self.in_flight.fetch_add(count, Ordering::Relaxed);
+            self.reporter().report();
+        }
+    }
+
+    pub fn remove_in_flight(&self, count: u64) {
+        if count > 0 {
+            self.in_flight.fetch_sub(count, Ordering::Relaxed);
+            self.reporter().report();
+        }
+    }
+
+    /// What reports changes of those two figures, and of its [state](Self::wait_state).
+    pub const fn reporter(&self) -> &Reporter {
+        &self.waiter.reporter
+    }
+
     /// How many more messages the client is ready for.
     pub fn free(&self) -> u64 {
-        self.ready.load(Ordering::Relaxed).saturating_sub(self.in_flight.load(Ordering::Relaxed))
+        self.ready().saturating_sub(self.in_flight())
     }
 
     /// Count messages published to `topic`.
@@ -298,7 +333,7 @@ impl Client {
             let lowered = |ready: u64| Some(ready.saturating_sub(count));
             let _ = self.ready.try_update(Ordering::Relaxed, Ordering::Relaxed, lowered);
         }
-        self.in_flight.fetch_sub(count, Ordering::Relaxed);
+        self.remove_in_flight(count);
         self.signal.wake();
     }
 
@@ -337,7 +372,7 @@ impl Consumer for Client {
     }
 
     fn is_ready(&self) -> bool {
-        self.ready.load(Ordering::Relaxed) > 0
+        self.ready() > 0
     }
 
     fn wake(&self) {

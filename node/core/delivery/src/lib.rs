@@ -4,6 +4,7 @@
 //! be told as [`pending`]. A consumer is a [`client`], and the [`wait_queue`] decides which one is served. The broker has the
 //! locks, tasks and files around all of this.
 
+pub mod changes;
 pub mod client;
 pub mod dead_letters;
 pub mod key_cache;

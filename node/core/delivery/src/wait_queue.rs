@@ -31,6 +31,7 @@ use std::{
 };
 
 use self::turns::Told;
+use crate::changes::Reporter;
 
 /// A ready consumer that has taken nothing for this long is stuck, ms.
 const STALLED: u64 = 1_000;
@@ -96,6 +97,8 @@ pub struct Waiter {
     is_informed: AtomicBool,
     /// How long that node may take to answer, ms.
     patience: AtomicU32,
+    /// Reports changes of the state, and of the consumer's room.
+    pub(crate) reporter: Reporter,
 }
 
 /// What a consumer must do when its task runs.
@@ -120,6 +123,7 @@ impl Waiter {
     fn set(&self, next: WaitState) {
         debug_assert!(self.wait_state().may_become(next), "from {:?} to {next:?}", self.wait_state());
         self.wait_state.store(next as u8, Relaxed);
+        self.reporter.report();
     }
 
     pub fn rank(&self) -> u8 {

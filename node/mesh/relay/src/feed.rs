@@ -9,6 +9,7 @@
 //! exception to the first bound.
 
 mod answers;
+mod consumers;
 mod own;
 mod parting;
 mod priorities;
@@ -40,6 +41,7 @@ use tokio::time::Instant;
 
 pub use self::parting::Confirmation;
 use self::{
+    consumers::Consumers,
     parting::{Confirmations, Parked},
     silence::Silence,
 };
@@ -70,7 +72,7 @@ pub(super) struct Feed {
 
 #[derive(Debug, Default)]
 struct FeedState {
-    consumers: Vec<Arc<Client>>,
+    consumers: Consumers,
     links: BTreeMap<NodeId, Link>,
     /// What consumers still have of owners that are between two links.
     parked: BTreeMap<NodeId, Parked>,
@@ -175,13 +177,13 @@ impl Feed {
     }
 
     pub(super) fn join(&self, client: &Arc<Client>) {
-        self.state.lock().consumers.push(Arc::clone(client));
+        self.state.lock().consumers.join(client);
     }
 
     /// Remove a consumer, and give its messages back to their owners. Return whether no consumer is left.
     pub(super) fn leave(&self, client: &Client) -> bool {
         let mut state = self.state.lock();
-        state.consumers.retain(|other| other.id != client.id);
+        state.consumers.leave(client);
         state.links.values_mut().for_each(|link| link.inbound.release(client.id));
         state.parked.values_mut().for_each(|parked| parked.inbound.release(client.id));
         state.balance();
@@ -223,12 +225,13 @@ impl Feed {
             }
             state.lose(&lost);
         }
-        client.in_flight.fetch_add(messages, Ordering::Relaxed);
+        client.add_in_flight(messages);
         client.message_count.fetch_add(messages, Ordering::Relaxed);
         if state.owes_a_turn() || state.was_outranked || state.is_own_outranked() {
             // Now, while there is room: the node's own messages would fill it at once, each time.
             state.balance();
         }
+        state.consumers.refresh();
         let own = state.own_share();
         state.has_turned_away |= own == 0 && want.messages > 0 && want.bytes > 0;
         Handed { messages, own }
@@ -268,7 +271,7 @@ impl Feed {
         let state = self.state.lock();
         let client =
             state.links.values().find(|link| link.far_end.owner == owner)?.inbound.holder(sequence)?;
-        state.consumers.iter().find(|it| it.id == client).cloned()
+        state.consumers.get(client).cloned()
     }
 
     /// Whether any consumer holds a message of this owner.
@@ -471,11 +474,6 @@ impl FeedState {
         parked.chain(open).find(|(_, inbound)| inbound.alias() == id.node())
     }
 
-    /// How many more messages the consumers are ready for.
-    fn free(&self) -> u64 {
-        self.consumers.iter().map(|client| client.free()).sum()
-    }
-
     fn arrived(&self) -> u64 {
         self.links.values().map(|link| link.inbound.arrived()).sum()
     }
@@ -486,8 +484,9 @@ impl FeedState {
 
     /// Give back what no consumer can take, and change what owners may send.
     fn balance(&mut self) {
+        self.consumers.refresh();
         self.own_waits = self.may_own_wait();
-        let free = self.free();
+        let free = self.consumers.sums().free;
         let arrived = self.arrived();
         let mut surplus = arrived.saturating_sub(free);
         if surplus > 0 {
@@ -505,8 +504,7 @@ impl FeedState {
 
     /// Raise the owners' credit as far as possible. If that is not enough, ask others to accept less.
     fn grant(&mut self, capacity: u64, shares: &[u64]) {
-        let timeout = self.consumers.iter().map(|client| client.msg_timeout.load(Ordering::Relaxed)).max();
-        let timeout = timeout.unwrap_or_default();
+        let timeout = self.consumers.longest_timeout();
         let outstanding = self.outstanding();
         let mut pool = capacity.saturating_sub(outstanding);
         let mut missing = outstanding.saturating_sub(capacity);
@@ -547,28 +545,20 @@ impl FeedState {
 
     /// Take lost messages off what consumers have in flight, and wake these consumers: they may take more.
     fn lose(&self, lost: &BTreeMap<u64, u64>) {
-        for client in self.consumers.iter().filter(|_| !lost.is_empty()) {
-            if let Some(count) = lost.get(&client.id) {
-                client.lost(*count);
-            }
+        for (client, count) in lost.iter().filter_map(|(id, count)| Some((self.consumers.get(*id)?, count))) {
+            client.lost(*count);
         }
     }
 
     /// Wake consumers that together have room for all messages that have arrived, the one with the most room first. The
     /// latest alone would not do: a consumer that was woken for earlier ones looks free until it has run.
-    fn wake_for_arrived(&self) {
+    fn wake_for_arrived(&mut self) {
         let mut left = self.arrived();
         if left == 0 {
             return;
         }
-        let mut free: Vec<(u64, &Arc<Client>)> = self
-            .consumers
-            .iter()
-            .map(|client| (client.free(), client))
-            .filter(|(free, _)| *free > 0)
-            .collect();
-        free.sort_by_key(|(free, _)| std::cmp::Reverse(*free));
-        for (room, client) in free {
+        self.consumers.refresh();
+        for (room, client) in self.consumers.with_room() {
             client.signal.wake();
             left = left.saturating_sub(room);
             if left == 0 {

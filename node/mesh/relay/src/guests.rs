@@ -192,7 +192,7 @@ fn note_use(guests: &mut [&mut Guest], now: Instant) -> Option<Busy> {
     for Guest { visit, used, .. } in guests.iter_mut().map(|guest| &mut **guest) {
         let count = visit.client.message_count.load(Relaxed);
         (before, after) = (before + used.0, after + count);
-        let is_working = visit.client.in_flight.load(Relaxed) > 0;
+        let is_working = visit.client.in_flight() > 0;
         working += usize::from(is_working);
         if count > used.0 || is_working {
             *used = (count, now);

@@ -471,8 +471,8 @@ impl<'a> Host<'a> {
             wait_state if wait_state.is_queued() => (0, account.told_served),
             _ => (account.told, account.told_served),
         };
-        let in_flight = client.in_flight.load(Relaxed);
-        client.ready.store(in_flight + credit, Relaxed);
+        let in_flight = client.in_flight();
+        client.set_ready(in_flight + credit);
         // Report a backlog that has more than doubled or halved, and one that appears or disappears.
         let differs =
             (waiting == 0) != (account.told == 0) || waiting / 2 > account.told || waiting < account.told / 2;

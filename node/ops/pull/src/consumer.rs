@@ -307,7 +307,7 @@ impl PullConsumer {
         if state.wanted > 0 {
             return self.changed.notify_one();
         }
-        self.client.ready.store((self.in_flight() + state.expected).min(LEASES_MAX), Relaxed);
+        self.client.set_ready((self.in_flight() + state.expected).min(LEASES_MAX));
         let nothing = Want { client: self.client.id, ..Want::default() };
         self.subscription.take(nothing, &mut Output::new());
     }
@@ -320,7 +320,7 @@ impl PullConsumer {
             return Some(Vec::new());
         }
         let in_flight = self.in_flight();
-        self.client.ready.store((in_flight + state.wanted + state.expected).min(LEASES_MAX), Relaxed);
+        self.client.set_ready((in_flight + state.wanted + state.expected).min(LEASES_MAX));
         let messages = pull.messages.min(LEASES_MAX.saturating_sub(in_flight));
         let want = Want {
             client: self.client.id,
@@ -356,7 +356,7 @@ impl PullConsumer {
     }
 
     fn in_flight(&self) -> u64 {
-        self.client.in_flight.load(Relaxed)
+        self.client.in_flight()
     }
 
     /// How long a request waits at least, so that an empty answer means that there is nothing.

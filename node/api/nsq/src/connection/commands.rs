@@ -156,7 +156,7 @@ impl Connection {
             }
             Command::Ready { count } => {
                 self.session.ready = count;
-                self.client.ready.store(count, Ordering::Relaxed);
+                self.client.set_ready(count);
                 Ok(())
             }
             Command::Requeue { id, delay_ms } => self.requeue(id, delay_ms),
@@ -166,7 +166,7 @@ impl Connection {
             Command::Auth { secret } => self.authenticate(secret),
             Command::Close => {
                 self.session.close();
-                self.client.ready.store(0, Ordering::Relaxed);
+                self.client.set_ready(0);
                 self.client.state.store(self.session.state(), Ordering::Relaxed);
                 self.outbox.reply(Bytes::from_static(&nsq::CLOSE_WAIT_FRAME));
                 Ok(())

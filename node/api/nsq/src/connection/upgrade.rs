@@ -1,7 +1,7 @@
 //! Adding the layers that an IDENTIFY was granted. Its answer is sent as before. Then TLS and compression take
 //! over, and each sends `OK` through itself (protocol.md, "TLS and compression").
 
-use std::{pin::Pin, sync::atomic::Ordering, task::Context, time::Duration};
+use std::{pin::Pin, task::Context, time::Duration};
 
 use bruit_env::exit;
 use bruit_layers::{Handshake, Layered, Stack, offload, wrap};
@@ -114,7 +114,7 @@ impl Connection {
     /// their answers are written in the same pieces either way.
     pub(super) fn offload_layers(&mut self) {
         let Some(threads) = &self.facts.threads else { return };
-        let carries_messages = self.topic.is_some() || self.client.in_flight.load(Ordering::Relaxed) > 0;
+        let carries_messages = self.topic.is_some() || self.client.in_flight() > 0;
         if carries_messages && self.layers.is_some() && !self.upgrade.is_some() && self.output() == 0 {
             let (in_use, unused) = exit::channel();
             self.conn = offload(std::mem::take(&mut self.conn), &**threads, unused);

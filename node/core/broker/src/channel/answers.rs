@@ -24,7 +24,7 @@ impl Channel {
         }
         self.dispatch_pending(&mut state);
         // Update the count under the lock, as emptying the channel does.
-        client.in_flight.fetch_sub(finished, Ordering::Relaxed);
+        client.remove_in_flight(finished);
         client.finish_count.fetch_add(finished, Ordering::Relaxed);
     }
 
@@ -48,7 +48,7 @@ impl Channel {
         {
             state.queue.note_failure(sequence, client.id);
         }
-        client.in_flight.fetch_sub(1, Ordering::Relaxed);
+        client.remove_in_flight(1);
         client.requeue_count.fetch_add(1, Ordering::Relaxed);
         self.dispatch_pending(&mut state);
         self.schedule(&mut state);
@@ -87,7 +87,7 @@ impl Channel {
         let now = self.now();
         let mut state = self.change();
         state.queue.return_unanswered(now, sequence, client.id, how, &self.tail.lock())?;
-        client.in_flight.fetch_sub(1, Ordering::Relaxed);
+        client.remove_in_flight(1);
         self.dispatch_pending(&mut state);
         self.schedule(&mut state);
         state.waiters.wake_next();

@@ -23,7 +23,7 @@ impl Channel {
         let mut state = self.change();
         for &(sequence, left) in deliveries {
             if state.queue.detach(now, sequence, client.id, left).is_ok() {
-                client.in_flight.fetch_sub(1, Relaxed);
+                client.remove_in_flight(1);
             }
         }
         self.follow_up(&mut state);
@@ -33,7 +33,7 @@ impl Channel {
     pub fn adopt(&self, client: &Client, sequence: u64) -> bool {
         let mut state = self.change();
         let is_adopted = state.queue.adopt(sequence, client.id);
-        client.in_flight.fetch_add(u64::from(is_adopted), Relaxed);
+        client.add_in_flight(u64::from(is_adopted));
         is_adopted
     }
 

@@ -31,7 +31,7 @@ impl Feed {
             let refused = |sequence, why| refused(MessageId::new(run[0].node(), sequence), why);
             finished += inbound.finish(&sequences, client.id, refused);
         }
-        client.in_flight.fetch_sub(finished, Ordering::Relaxed);
+        client.remove_in_flight(finished);
         client.finish_count.fetch_add(finished, Ordering::Relaxed);
     }
 
@@ -43,7 +43,7 @@ impl Feed {
         let mut state = self.state.lock();
         let (_, inbound) = state.link_of(id).ok_or(NotYours::NotInFlight)?;
         inbound.requeue(id.sequence(), client.id, delay)?;
-        client.in_flight.fetch_sub(1, Ordering::Relaxed);
+        client.remove_in_flight(1);
         client.requeue_count.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -56,7 +56,7 @@ impl Feed {
         let mut state = self.state.lock();
         let (_, inbound) = state.link_of(id).ok_or(NotYours::NotInFlight)?;
         inbound.return_held(id.sequence(), client.id, how)?;
-        client.in_flight.fetch_sub(1, Ordering::Relaxed);
+        client.remove_in_flight(1);
         Ok(())
     }
 

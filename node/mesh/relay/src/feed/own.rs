@@ -5,23 +5,14 @@
 //! **Invariant:** capacity is kept for it only while some consumer is going to look there. Otherwise that capacity would lie idle
 //! beside the backlog of another owner.
 
-use bruit_delivery::wait_queue::WaitState;
-
 use super::{FeedState, Link};
 
 impl FeedState {
     /// Whether messages may wait there. The channel lets no consumer sleep in its line beside messages, unless it has called
     /// another one. A consumer that is not in line proves nothing: it may have had no room to look.
     pub(super) fn may_own_wait(&self) -> bool {
-        let mut has_sleeper = false;
-        for client in &self.consumers {
-            match client.wait_state() {
-                WaitState::Woken | WaitState::Reading => return true,
-                WaitState::Waiting => has_sleeper = true,
-                WaitState::Free | WaitState::Watching | WaitState::Parked => {}
-            }
-        }
-        !has_sleeper
+        let sums = self.consumers.sums();
+        sums.called > 0 || sums.sleeping == 0
     }
 
     /// Whether it has just had its turn while messages wait at an owner that nobody else helps.
@@ -32,7 +23,8 @@ impl FeedState {
 
     /// The capacity that is left for it.
     pub(super) fn own_share(&self) -> u64 {
-        if self.was_outranked { 0 } else { self.free().saturating_sub(self.arrived() + self.outstanding()) }
+        let free = if self.was_outranked { 0 } else { self.consumers.sums().free };
+        free.saturating_sub(self.arrived() + self.outstanding())
     }
 
     /// Once it has a share again, wake the consumers that were kept from it. They are in no line, so nothing else would.
@@ -41,8 +33,7 @@ impl FeedState {
             return;
         }
         self.has_turned_away = false;
-        let idle =
-            self.consumers.iter().filter(|client| client.free() > 0 && !client.wait_state().is_queued());
-        idle.for_each(|client| client.signal.wake());
+        let idle = self.consumers.with_room().filter(|(_, client)| !client.wait_state().is_queued());
+        idle.for_each(|(_, client)| client.signal.wake());
     }
 }

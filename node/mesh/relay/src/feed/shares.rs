@@ -3,7 +3,7 @@
 //! A pull ends with its first messages, and what arrives later goes back. An owner that shares each pull with a quicker one would
 //! never be served. So once it has been overtaken, its next turn takes all the capacity.
 
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::time::Duration;
 
 use bruit_broker::millis;
 use bruit_gossip::NodeId;
@@ -37,7 +37,7 @@ impl FeedState {
         let open = || self.links.values().filter(|link| !link.is_closing);
         let is_overtaken =
             |link: &Link| link.inbound.is_overtaken() && !is_outranked(link) && !link.is_overdue();
-        let ready: u64 = self.consumers.iter().map(|client| client.ready.load(Relaxed)).sum();
+        let ready = self.consumers.sums().ready;
         let owners = Vec::from_iter(open().map(|link| {
             let for_its_turn =
                 |count: u64| if count > 0 && is_overtaken(link) { count.max(ready) } else { count };

@@ -40,7 +40,7 @@ fn id(number: u64) -> NodeId {
 /// A consumer that has found the node's own channel empty.
 fn client(number: u64, ready: u64) -> Arc<Client> {
     let client = Client::new(number, String::new(), String::new(), SystemTime::UNIX_EPOCH);
-    client.ready.store(ready, Ordering::Relaxed);
+    client.set_ready(ready);
     client.msg_timeout.store(60_000, Ordering::Relaxed);
     let client = Arc::new(client);
     WaitQueue::default().wait(&client, WaitState::Waiting);
@@ -266,7 +266,7 @@ fn a_timeout_makes_room_at_a_subscriber_but_not_where_workers_pull() {
         }
 
         feed.take_asks(NodeMs(61_000), id(1));
-        assert_eq!(client.in_flight.load(Ordering::Relaxed), 0);
+        assert_eq!(client.in_flight(), 0);
         owner.turn(&feed, 1);
         assert_eq!(owner.sent, sent);
     }
@@ -283,7 +283,7 @@ fn a_link_that_is_lost_takes_its_messages_along() {
     let (handed, ids) = take(&feed, &client);
     assert_eq!((handed.messages, ids.len()), (3, 3));
     feed.close(id(1));
-    assert_eq!(client.in_flight.load(Ordering::Relaxed), 0);
+    assert_eq!(client.in_flight(), 0);
     let mut refused = Vec::new();
     feed.finish(&client, &ids, |id, why| refused.push((id, why)));
     assert_eq!(refused, ids.iter().map(|id| (*id, NotYours::NotInFlight)).collect::<Vec<_>>());
@@ -365,7 +365,7 @@ proptest! {
             let in_flight: u64 = held.iter().map(|held| held.len() as u64).sum();
             prop_assert!(in_flight + outstanding(&feed) <= rdy, "{in_flight} + {} > {rdy}", outstanding(&feed));
             for (client, held) in clients.iter().zip(&held) {
-                prop_assert!(held.len() as u64 <= client.ready.load(Ordering::Relaxed));
+                prop_assert!(held.len() as u64 <= client.ready());
             }
         }
         let finished: Vec<u64> = owners.iter().map(|owner| owner.finished).collect();
