@@ -50,8 +50,8 @@ pub struct Failure {
 struct Index {
     /// The number of each message's latest entry, by its [`fingerprint`].
     entries: BTreeMap<u64, u64>,
-    /// The number from which on none has been looked at.
-    next: u64,
+    /// The numbers that have been looked at. A repair may bring earlier ones.
+    seen: RangeSet,
     /// How many entries there were when those of deleted ones were last dropped.
     pruned_at: usize,
 }
@@ -228,16 +228,18 @@ impl ErrorLog {
 
 impl Index {
     async fn catch_up(&mut self, log: &Topic) -> io::Result<()> {
-        let Self { entries, next, pruned_at } = self;
-        let unseen = *next..log.messages().end();
-        scan(log, unseen.clone(), |number, entry| {
-            entries.extend(subject(entry).map(|it| (fingerprint(it), number)))
-        })
-        .await?;
-        *next = unseen.end;
+        let Self { entries, seen, pruned_at } = self;
+        let stored = log.positions().stored(u64::MAX);
+        for unseen in stored.difference(seen).ranges() {
+            scan(log, unseen.clone(), |number, entry| {
+                let Some(subject) = subject(entry) else { return };
+                entries.entry(fingerprint(subject)).and_modify(|it| *it = number.max(*it)).or_insert(number);
+            })
+            .await?;
+            seen.insert(unseen.start, unseen.end);
+        }
 
         if entries.len() > 2 * *pruned_at {
-            let stored = log.positions().stored(u64::MAX);
             entries.retain(|_, number| stored.contains(*number));
             *pruned_at = entries.len();
         }
