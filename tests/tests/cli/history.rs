@@ -7,7 +7,7 @@ use bruit_tests::{
     command::{asked, said},
     wait,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Give two nodes a channel of which each holds three messages: `a1` to `a3` and `b1` to `b3`.
 fn filled(mesh: Mesh) -> Mesh {
@@ -267,4 +267,34 @@ fn skip_says_how_many_messages_are_not_due_yet() {
     assert!(said(&node, &["skip", "t/c", "--contains", "now", "--dry-run"]).ends_with("would be skipped\n"));
     let done = asked(&node, &[&skip[..], &["--yes"]].concat());
     assert!(done.stderr.contains(note), "{done:?}");
+}
+
+#[test]
+fn a_peek_finds_the_first_messages_in_each_state_behind_many_in_others() {
+    let node = Node::start();
+    node.http().post_ok("/declare?topic=t&channel=c", "");
+    let state_of = |number: usize| match number {
+        700 | 1400 => "in-flight",
+        1401 | 1990 | 1999 => "waiting",
+        _ => "deferred",
+    };
+    // The later ones are due first.
+    let delay = |number| if state_of(number) == "deferred" { 9000 - number } else { 0 };
+    let all = Vec::from_iter(
+        (0..2000).map(|it| json!({ "body": it.to_string(), "delay": format!("{}s", delay(it)) })),
+    );
+    for batch in all.chunks(500) {
+        node.http().post_ok("/publish/batch?topic=t", json!({ "messages": batch }).to_string());
+    }
+    node.http().post_ok("/pull?topic=t&channel=c&n=2&wait=30s&lease=10m", "");
+
+    for (state, count) in
+        [("deferred", 3), ("deferred", 800), ("in-flight", 3), ("waiting", 2), ("waiting", 5)]
+    {
+        let seen = node.http().get(&format!("/messages?topic=t&channel=c&state={state}&n={count}")).json();
+        let seen =
+            seen["messages"].as_array().unwrap().iter().map(|it| it["body"].as_str().unwrap().to_owned());
+        let first = (0..2000).filter(|it| state_of(*it) == state).take(count).map(|it| it.to_string());
+        assert_eq!(BTreeSet::from_iter(seen), BTreeSet::from_iter(first), "{count} {state}");
+    }
 }

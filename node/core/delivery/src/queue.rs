@@ -219,6 +219,12 @@ pub fn in_order(mut held: Vec<HeldRange>) -> Vec<HeldRange> {
     held
 }
 
+/// The parts of a held range that have these `numbers`.
+fn parts_within(held: HeldRange, numbers: &RangeSet) -> impl Iterator<Item = HeldRange> {
+    let parts = numbers.overlapping(held.first, held.first + held.count);
+    parts.map(move |(first, end, ())| HeldRange { first, count: end - first, ..held })
+}
+
 impl Queue {
     /// Create a channel that gets all messages above the mark.
     pub fn new(tail: &Tail, storage: Storage) -> Self {
@@ -328,10 +334,40 @@ impl Queue {
         self.list_held(|held| held)
     }
 
-    /// Those of the held ranges that have any of these numbers.
-    pub fn held_within(&self, ranges: &RangeSet) -> Vec<HeldRange> {
-        let held = self.held_with(self.deferred.within(ranges), 0);
-        held.filter(|it| ranges.within(it.first, it.first + it.count).next().is_some()).collect()
+    /// Those of the held messages that have these numbers. They are looked up, so a few of millions cost little.
+    pub fn held_within(&self, ranges: &RangeSet) -> impl Iterator<Item = HeldRange> {
+        let in_flight = self.flight.window.within(ranges);
+        let in_flight = in_flight.map(|(sequence, slot)| self.held_in_flight(sequence, slot).into());
+        let requeued = self.requeued.within(ranges).map(|(_, held)| held);
+        let deferred = self.deferred.within(ranges).map(|(key, Deferred { attempts, due, length })| {
+            HeldRange { first: key.sequence, count: 1, due, attempts, length }
+        });
+        let parked = self.parked_within(ranges).map(|(first, attempts)| HeldRange {
+            first,
+            count: 1,
+            attempts,
+            ..HeldRange::default()
+        });
+        let others = parked.chain(self.redeliveries.within(ranges)).chain(self.failed.within(ranges));
+        in_flight.chain(requeued).chain(deferred).chain(others)
+    }
+
+    /// The parked messages with these numbers, each with its deliveries so far.
+    fn parked_within(&self, ranges: &RangeSet) -> impl Iterator<Item = (u64, u16)> {
+        ranges.ranges().flat_map(|range| self.parked.range(range)).map(|(it, attempts)| (*it, *attempts))
+    }
+
+    /// Where a page of held messages ends that begins at the number `from`: no place that may have millions has more than `count`
+    /// entries in it. `None` if the page has all the rest.
+    pub fn page_end(&self, from: u64, count: usize) -> Option<u64> {
+        let ends = [
+            self.flight.window.range(from, u64::MAX).nth(count).map(|(sequence, _)| sequence),
+            self.requeued.sorted_from(from).nth(count),
+            self.deferred.page_end(from, count),
+            self.parked.range(from..).nth(count).map(|(sequence, _)| *sequence),
+            self.since().overlapping(from, u64::MAX).nth(count).map(|(first, ..)| first),
+        ];
+        ends.into_iter().flatten().min()
     }
 
     /// The numbers of all held messages, which take half the memory.
@@ -342,42 +378,8 @@ impl Queue {
     fn list_held<T>(&self, entry: impl Fn(HeldRange) -> T) -> Vec<T> {
         // A list that grows leaves its smaller forms behind in the heap.
         let mut list = Vec::with_capacity(self.held_entries() + self.flight.window.len() as usize);
-        self.held_from(0).for_each(|held| list.push(entry(held)));
+        self.held_within(&RangeSet::all()).for_each(|held| list.push(entry(held)));
         list
-    }
-
-    /// The held ranges that reach the number `from`.
-    fn held_from(&self, from: u64) -> impl Iterator<Item = HeldRange> + '_ {
-        self.held_with(self.deferred.iter().copied(), from)
-    }
-
-    /// The same with only some of the `deferred` messages.
-    fn held_with(
-        &self,
-        deferred: impl Iterator<Item = (DeferredKey, Deferred)>,
-        from: u64,
-    ) -> impl Iterator<Item = HeldRange> {
-        let in_flight =
-            self.flight.window.iter().map(|(sequence, slot)| self.held_in_flight(sequence, slot).into());
-        let deferred = deferred.map(|(key, Deferred { attempts, due, length })| HeldRange {
-            first: key.sequence,
-            count: 1,
-            due,
-            attempts,
-            length,
-        });
-        let parked = self.parked.iter().map(|(&first, &attempts)| HeldRange {
-            first,
-            count: 1,
-            attempts,
-            ..HeldRange::default()
-        });
-        // A new dead letter usually has a higher number than all earlier ones, which may be millions.
-        let redeliveries =
-            (from < self.redeliveries.end).then(|| self.redeliveries.held()).into_iter().flatten();
-        let others = parked.chain(redeliveries).chain(self.failed.held());
-        let all = in_flight.chain(self.requeued.iter()).chain(deferred).chain(others);
-        all.filter(move |held| from < held.first + held.count)
     }
 
     /// When messages were queued for redelivery in the channel that it is not done with.

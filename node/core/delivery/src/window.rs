@@ -8,6 +8,8 @@ use std::{
     ops::Range,
 };
 
+use bruit_journal::ranges::RangeSet;
+
 /// Messages per chunk.
 const CHUNK: u64 = 256;
 
@@ -163,6 +165,11 @@ impl Window {
             numbers.map(|sequence| (sequence, &chunk.slots[(sequence % CHUNK) as usize]))
         });
         slots.filter(|(_, slot)| slot.client != 0)
+    }
+
+    /// The messages in flight that have these numbers, in order.
+    pub fn within(&self, numbers: &RangeSet) -> impl Iterator<Item = (u64, &Slot)> {
+        numbers.iter().flat_map(|(first, end)| self.range(first, end))
     }
 
     /// All messages in flight, in order.

@@ -78,6 +78,11 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         )
     }
 
+    /// Those of these `numbers` that have a value, each range with it.
+    pub fn among(&self, numbers: &RangeSet) -> impl Iterator<Item = (u64, u64, V)> {
+        numbers.iter().flat_map(|(first, end)| self.overlapping(first, end))
+    }
+
     /// How many numbers of `from..to` have a value.
     pub fn count_within(&self, from: u64, to: u64) -> u64 {
         self.overlapping(from, to).map(|(first, end, _)| end - first).sum()
@@ -103,8 +108,13 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         self.iter().map(|(first, end)| first..end)
     }
 
+    /// The lowest number.
+    pub fn first(&self) -> Option<u64> {
+        self.ranges.first().map(|&(first, _)| first)
+    }
+
     /// The number after the highest one, or 0 if there is none.
-    pub(crate) fn end(&self) -> u64 {
+    pub fn end(&self) -> u64 {
         self.ranges.last().map_or(0, |&(_, (end, _))| end)
     }
 
@@ -160,6 +170,11 @@ impl<V: Copy + PartialEq> RangeMap<V> {
 }
 
 impl RangeSet {
+    /// Every number that a message can have.
+    pub fn all() -> Self {
+        Self::from_iter([(0, u64::MAX)])
+    }
+
     /// Add the numbers `first..end`.
     pub fn insert(&mut self, first: u64, end: u64) {
         self.set(first, end, ());
@@ -182,10 +197,7 @@ impl RangeSet {
     /// The numbers that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        self.iter()
-            .flat_map(|(first, end)| other.overlapping(first, end))
-            .map(|(first, end, ())| (first, end))
-            .collect()
+        other.among(self).map(|(first, end, ())| (first, end)).collect()
     }
 
     /// The numbers that are not in `other`.

@@ -90,7 +90,8 @@ impl Channel {
     pub(crate) fn skip(self: &Arc<Self>, mut ranges: RangeSet, dry: bool) -> u64 {
         let mut state = self.change();
         let ChannelCore { queue, .. } = &mut *state;
-        queue.flight.window.iter().for_each(|(sequence, _)| ranges.remove(sequence, sequence + 1));
+        let in_flight = Vec::from_iter(queue.flight.window.within(&ranges).map(|(sequence, _)| sequence));
+        in_flight.into_iter().for_each(|sequence| ranges.remove(sequence, sequence + 1));
         let tail = self.tail.lock();
         let count = queue.count(&ranges, &tail);
         if !dry {
@@ -233,7 +234,7 @@ impl Channel {
     /// Deliver messages that the journal had lost, except those finished here, or `finished` at another node. If that has never heard of
     /// the channel, only one that gets what is published delivers any. `was_damaged` means that they were lost while the node ran.
     pub(crate) fn restore(self: &Arc<Self>, run: &Run, finished: Option<&RangeSet>, was_damaged: bool) {
-        let none = if self.follows { RangeSet::default() } else { RangeSet::from_iter([(0, u64::MAX)]) };
+        let none = if self.follows { RangeSet::default() } else { RangeSet::all() };
         let clock = &self.shared.clock;
         let at = (run.due > clock.wall()).then(|| clock.monotonic(run.due));
         let mut state = self.change();
@@ -255,10 +256,10 @@ impl Channel {
 
     /// What the channel is not done with, and which consumers have messages.
     pub(crate) fn holding(&self) -> Unfinished {
-        self.holding_within(&RangeSet::from_iter([(0, u64::MAX)]))
+        self.holding_within(&RangeSet::all())
     }
 
-    /// The same for these numbers. It may have others too.
+    /// The same for these numbers.
     pub(crate) fn holding_within(&self, ranges: &RangeSet) -> Unfinished {
         let state = self.state.lock();
         let queue = &state.queue;
@@ -266,10 +267,14 @@ impl Channel {
         let ahead = ranges.within(queue.cursor.next, tail.mark());
         let waiting = ahead.flat_map(|(first, end)| tail.waiting(first..end)).collect();
         drop(tail);
-        let held = queue.held_within(ranges);
-        let since = if self.follows { RangeMap::default() } else { queue.since().clone() };
-        let in_flight: Vec<_> = queue.flight.window.iter().map(|(at, slot)| (at, slot.client)).collect();
-        let clients = state.waiters.all().to_vec();
+        let held = queue.held_within(ranges).collect();
+        let mut since = RangeMap::default();
+        if !self.follows {
+            queue.since().among(ranges).for_each(|(first, end, due)| since.set(first, end, due));
+        }
+        let in_flight =
+            Vec::from_iter(queue.flight.window.within(ranges).map(|(at, slot)| (at, slot.client)));
+        let clients = if in_flight.is_empty() { Vec::new() } else { state.waiters.all().to_vec() };
         drop(state);
         let addresses: BTreeMap<u64, String> =
             clients.iter().map(|client| (client.id, client.stats().remote_address)).collect();
@@ -278,12 +283,17 @@ impl Channel {
         Unfinished { waiting, held: in_order(held), in_flight, since }
     }
 
+    /// Where a [page](bruit_delivery::queue::Queue::page_end) of `count` held messages ends that begins at the number `from`.
+    pub(crate) fn page_end(&self, from: u64, count: usize) -> Option<u64> {
+        self.state.lock().queue.page_end(from, count)
+    }
+
     /// The messages in `ranges` that the channel is not done with and that no consumer has.
     pub(crate) fn idle(&self, ranges: &RangeSet) -> RangeSet {
         let holding = self.holding_within(ranges);
         let mut idle = holding.ranges(None, u64::MAX);
         holding.in_flight.keys().for_each(|&sequence| idle.remove(sequence, sequence + 1));
-        idle.intersection(ranges)
+        idle
     }
 
     /// Those of these stored messages that the channel is done with, or never gets.

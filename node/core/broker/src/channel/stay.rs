@@ -1,6 +1,9 @@
 //! Where single messages are in a channel, for somebody who looks for them.
 
+use std::cell::LazyCell;
+
 use bruit_delivery::{client::ClientStats, dead_letters::Cause, queued_at::QueuedAt};
+use bruit_journal::ranges::RangeSet;
 
 use super::{
     Channel,
@@ -43,8 +46,12 @@ impl Channel {
     pub fn stays(&self, sequences: &[u64]) -> Vec<Stay> {
         // First the mark: what is passed on in between must not look finished.
         let mark = self.tail.lock().mark();
-        let holding = self.holding();
-        let waiting = holding.ranges(Some(MessageState::Waiting), u64::MAX);
+        let holding = self.holding_within(&sequences.iter().map(|it| *it..it.saturating_add(1)).collect());
+        // Only a place in the line takes a look at other messages.
+        let waiting = LazyCell::new(|| {
+            let earlier = RangeSet::from_iter([(0, sequences.iter().copied().max().unwrap_or(0))]);
+            self.holding_within(&earlier).ranges(Some(MessageState::Waiting), u64::MAX)
+        });
         let now = self.shared.clock.wall();
 
         let stay = |&sequence: &u64| {
@@ -54,9 +61,9 @@ impl Channel {
                 Whereabouts::Done => Place::Done,
                 Whereabouts::InFlight(_) => self.flight_of(sequence),
                 Whereabouts::Deferred(due_ms) if due_ms > now => Place::Deferred { due_ms },
-                Whereabouts::Deferred(_) | Whereabouts::Waiting => Place::Waiting {
-                    behind: waiting.within(0, sequence).map(|(first, end)| end - first).sum(),
-                },
+                Whereabouts::Deferred(_) | Whereabouts::Waiting => {
+                    Place::Waiting { behind: waiting.count_within(0, sequence) }
+                }
             };
             let died = holding.since.at(sequence).and_then(|since| QueuedAt::decode(since).death());
             Stay { place, attempts, died }

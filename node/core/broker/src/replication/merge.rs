@@ -110,7 +110,7 @@ impl Outgoing<'_> {
 
     /// What this node must not finish, even if the other one calls it finished.
     fn not_finished_here(&self, key: &TopicKey, channel: &str, theirs: &Description) -> RangeSet {
-        let Ok(name) = ChannelName::new(channel) else { return RangeSet::from_iter([(0, u64::MAX)]) };
+        let Ok(name) = ChannelName::new(channel) else { return RangeSet::all() };
         let served = self
             .broker
             .served

@@ -137,7 +137,7 @@ impl<'a> ReplicaStore<'a> {
     /// The numbers whose messages a replica has a use for: all of them if the topic retains history.
     pub(crate) fn worth_having(&self, key: &TopicKey) -> RangeSet {
         match self.broker.late_news().copies_finished(key) {
-            true => RangeSet::from_iter([(0, u64::MAX)]),
+            true => RangeSet::all(),
             false => self.broker.replicas.lock().unfinished(key, 0, u64::MAX),
         }
     }

@@ -114,7 +114,7 @@ impl Repairs<'_> {
     pub fn unknown_of_earlier_lives(&self, topic: &str) -> RangeSet {
         let name = TopicName::new(topic).ok().filter(|name| !self.broker.has_deleted_earlier_lives(name));
         let Some(name) = name else { return RangeSet::default() };
-        let all = || RangeSet::from_iter([(0, u64::MAX)]);
+        let all = || RangeSet::all();
         let mut unknown =
             self.broker.topic(topic).map_or_else(all, |topic| topic.replication().unknown_of_earlier_lives());
         unknown.remove(0, self.broker.deleted_below(&name).max(self.broker.deleted_before_start()));

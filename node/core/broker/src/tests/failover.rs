@@ -79,7 +79,7 @@ async fn die_elsewhere(name: &ChannelName) {
     let told = Description::parse(&told);
     let copied = format!("{OWNER:016x}/t");
     let dead_lettered: &DeadLetters = &told[copied.as_str()].channels[dead].dead;
-    let all = RangeSet::from_iter([(0, u64::MAX)]);
+    let all = RangeSet::all();
     topic.replication().finish_elsewhere(name, &all, dead_lettered, KnownReplays::NONE);
     wait_for_depth(&topic, dead, 2).await;
     wait_for_depth(&topic, c, 0).await;

@@ -47,7 +47,7 @@ impl Topic {
 
     /// Turn the messages that wait for a first channel into history, so that they are no backlog and expire by `keep`.
     pub fn make_history(&self) {
-        self.make_history_of(&RangeSet::from_iter([(0, u64::MAX)]));
+        self.make_history_of(&RangeSet::all());
     }
 
     /// The same for some `numbers`. The messages before and between them go on waiting.

@@ -107,9 +107,7 @@ impl History<'_> {
     /// The disk cannot be read.
     pub async fn skip(&self, channel: &Arc<Channel>, wanted: &Selector, dry: bool) -> io::Result<Picked> {
         let (ranges, next_ms) = self.select(wanted).await?;
-        let deferred =
-            channel.holding_within(&ranges).ranges(Some(MessageState::Deferred), self.topic.messages().end());
-        let deferred = deferred.intersection(&ranges).count();
+        let deferred = channel.holding_within(&ranges).ranges(Some(MessageState::Deferred), u64::MAX).count();
         Ok(Picked { messages: channel.skip(ranges, dry), deferred, next_ms, ..Picked::default() })
     }
 
@@ -241,35 +239,45 @@ impl History<'_> {
         wanted: &Selector,
         (count, bytes): (usize, usize),
     ) -> io::Result<(Vec<Seen>, Option<u64>)> {
-        let mut ranges = self.between(wanted).await;
-        let holding = channel.map(|(channel, state)| (channel.holding_within(&ranges), state));
-        let end = self.topic.messages().end();
-        if let Some((holding, state)) = &holding {
-            let all = std::mem::take(&mut ranges);
-            let held = holding.ranges(*state, end);
-            ranges = held.iter().flat_map(|(first, end)| all.within(first, end)).collect();
-        }
-        let mut seen = Vec::new();
-        let (mut room, mut left_out) = (bytes, None);
+        let mut selected = self.between(wanted).await;
         let at_once = if wanted.needs_content() { STRETCH.0 } else { count.clamp(1, STRETCH.0) };
-        let search = self.search(&ranges, wanted, at_once, |sequence, frame| {
-            if room == 0 {
-                left_out = MessageView::parse_frame(&frame).map(|message| published_ms(&message));
-                return false;
+        let (mut seen, mut room, mut left_out) = (Vec::new(), bytes, None);
+        // A channel may hold millions, so only as many are copied as may be needed. A search by content may need all.
+        let mut page = if wanted.needs_content() { usize::MAX } else { count.max(1) };
+        while let Some(from) = selected.first() {
+            let end = channel.and_then(|(channel, _)| channel.page_end(from, page)).unwrap_or(u64::MAX);
+            let mut ranges = RangeSet::from_iter(selected.within(from, end));
+            selected.remove(from, end);
+            page = page.saturating_mul(4);
+
+            let holding = channel.map(|(channel, state)| {
+                let holding = channel.holding_within(&ranges);
+                ranges = holding.ranges(state, self.topic.messages().end()).intersection(&ranges);
+                holding
+            });
+            let search = self.search(&ranges, wanted, at_once, |sequence, frame| {
+                if room == 0 {
+                    left_out = MessageView::parse_frame(&frame).map(|message| published_ms(&message));
+                    return false;
+                }
+                let (whereabouts, attempts) = holding.as_ref().map(|it| it.find(sequence)).unzip();
+                let died = holding.as_ref().and_then(|it| QueuedAt::decode(it.since.at(sequence)?).death());
+                room = room.saturating_sub(frame.len());
+                seen.push(Seen {
+                    sequence,
+                    frame,
+                    whereabouts,
+                    attempts: attempts.unwrap_or_default(),
+                    died,
+                });
+                seen.len() < count
+            });
+            let next_ms = search.await?.or(left_out);
+            if next_ms.is_some() || seen.len() >= count {
+                return Ok((seen, next_ms));
             }
-            let (whereabouts, attempts) = match &holding {
-                Some((holding, _)) => Some(holding.find(sequence)).unzip(),
-                None => (None, None),
-            };
-            let died = holding
-                .as_ref()
-                .and_then(|(holding, _)| QueuedAt::decode(holding.since.at(sequence)?).death());
-            room = room.saturating_sub(frame.len());
-            seen.push(Seen { sequence, frame, whereabouts, attempts: attempts.unwrap_or_default(), died });
-            seen.len() < count
-        });
-        let stopped = search.await?;
-        Ok((seen, stopped.or(left_out)))
+        }
+        Ok((seen, None))
     }
 
     /// [Look](Self::look) at the first messages that wait in a channel, for a reader that finishes them without a delivery.

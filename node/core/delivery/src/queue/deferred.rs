@@ -7,7 +7,7 @@ use bruit_journal::{dense_map::DenseMap, ranges::RangeSet};
 use super::{Deferred, DeferredKey};
 
 /// Looking a message up costs about as much as walking past so many.
-const LOOKUP: u64 = 16;
+const LOOKUP: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct DeferredMessages {
@@ -36,14 +36,32 @@ impl DeferredMessages {
     /// Those with these numbers, in the order in which they are due.
     pub(super) fn within(&self, ranges: &RangeSet) -> impl Iterator<Item = (DeferredKey, Deferred)> {
         // Many are not copied first: they may be millions.
-        let are_many = ranges.count().saturating_mul(LOOKUP) >= self.len() as u64;
+        let few = self.len() / LOOKUP;
+        let are_many = match self.by_number.get() {
+            Some(_) => self.keys_within(ranges).nth(few).is_some(),
+            None => ranges.count() >= few as u64,
+        };
         let walked =
             self.iter().take_while(move |_| are_many).filter(|(key, _)| ranges.contains(key.sequence));
         let looked_up = if are_many || ranges.is_empty() { Vec::new() } else { self.look_up(ranges) };
         walked.copied().chain(looked_up)
     }
 
+    /// The number behind `count` of them from the number `from` on. `None` if there are no more, or if a walk would be as quick.
+    pub(super) fn page_end(&self, from: u64, count: usize) -> Option<u64> {
+        let later = RangeSet::from_iter([(from, u64::MAX)]);
+        (count < self.len() / LOOKUP).then(|| self.keys_within(&later).nth(count))?.map(|key| key.sequence)
+    }
+
     fn look_up(&self, ranges: &RangeSet) -> Vec<(DeferredKey, Deferred)> {
+        let mut found =
+            Vec::from_iter(self.keys_within(ranges).filter_map(|key| Some((key, *self.get(&key)?))));
+        found.sort_unstable_by_key(|(key, _)| *key);
+        found
+    }
+
+    /// In the order of their numbers.
+    fn keys_within(&self, ranges: &RangeSet) -> impl Iterator<Item = DeferredKey> {
         let by_number = self.by_number.get_or_init(|| {
             let mut times = Vec::from_iter(self.iter().map(|(key, _)| (key.sequence, key.at)));
             times.sort_unstable();
@@ -54,16 +72,13 @@ impl DeferredMessages {
         let times = ranges.iter().flat_map(|(first, end)| {
             by_number.skip_while(move |(sequence, _)| *sequence < first).take_while(move |(it, _)| *it < end)
         });
-        let keys = times.map(|&(sequence, at)| DeferredKey { at, sequence });
-        let mut found = Vec::from_iter(keys.filter_map(|key| Some((key, *self.get(&key)?))));
-        found.sort_unstable_by_key(|(key, _)| *key);
-        found
+        times.map(|&(sequence, at)| DeferredKey { at, sequence })
     }
 
     /// Remove and return [those](Self::within).
     pub(super) fn take(&mut self, ranges: &RangeSet) -> Vec<(DeferredKey, Deferred)> {
         let taken = Vec::from_iter(self.within(ranges));
-        if taken.len() as u64 * LOOKUP > self.len() as u64 {
+        if taken.len() * LOOKUP > self.len() {
             self.retain(|key| !ranges.contains(key.sequence));
         } else {
             for (key, _) in &taken {

@@ -50,39 +50,30 @@ impl Failed {
     /// The messages by the cause.
     pub fn by_cause(&self) -> DeadLetters {
         let mut causes = DeadLetters::new();
-        for (first, end, (_, cause)) in self.parts() {
+        for (first, end, (_, cause)) in self.ranges.overlapping(0, u64::MAX) {
             causes.entry(cause).or_default().insert(first, end);
         }
         causes
     }
 
-    pub(super) fn held(&self) -> impl Iterator<Item = HeldRange> + '_ {
-        let held = |(first, end, (attempts, _))| HeldRange {
+    /// Those with these numbers.
+    pub(super) fn within(&self, ranges: &RangeSet) -> impl Iterator<Item = HeldRange> {
+        self.ranges.among(ranges).map(|(first, end, (attempts, _))| HeldRange {
             first,
             count: end - first,
             attempts,
             ..HeldRange::default()
-        };
-        self.parts().map(held)
+        })
     }
 
     /// Take out the messages in `ranges`.
     pub(super) fn take(&mut self, ranges: &RangeSet) -> Vec<HeldRange> {
-        let within = |held: HeldRange| {
-            let parts = ranges.within(held.first, held.first + held.count);
-            parts.map(move |(first, end)| HeldRange { first, count: end - first, ..held })
-        };
-        let taken: Vec<HeldRange> = self.held().flat_map(within).collect();
+        let taken = Vec::from_iter(self.within(ranges));
         for held in &taken {
             self.ranges.remove(held.first, held.first + held.count);
             self.dead_elsewhere.remove(held.first, held.first + held.count);
             self.count -= held.count;
         }
         taken
-    }
-
-    fn parts(&self) -> impl Iterator<Item = (u64, u64, (u16, Cause))> + '_ {
-        let parts = self.ranges.iter().flat_map(|(first, end)| self.ranges.parts(first, end));
-        parts.filter_map(|(first, end, value)| Some((first, end, value?)))
     }
 }

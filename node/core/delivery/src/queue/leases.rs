@@ -122,7 +122,6 @@ impl Queue {
         (outcome, takes_late): (Outcome, bool),
         tail: &Tail,
     ) -> Vec<Found> {
-        // Finding the others takes as long as the channel holds messages, so that is done once, and only if need be.
         let is_idle = |delivery: &&Delivery| self.slot(delivery.sequence).is_none();
         let idle = self.idle_among(&numbers(deliveries.iter().filter(is_idle).map(|it| it.sequence)), tail);
 
@@ -286,20 +285,20 @@ impl Queue {
             return idle;
         }
         let mut note = |first, end, attempts, can_move| {
-            let numbers = wanted.within(first, end).flat_map(|(first, end)| first..end);
-            idle.extend(numbers.map(|sequence| (sequence, Idle { attempts, can_move })));
+            idle.extend((first..end).map(|sequence| (sequence, Idle { attempts, can_move })));
         };
 
-        let movable = self.requeued.iter().chain(self.redeliveries.held()).map(|held| (held, true));
+        let requeued = self.requeued.within(wanted).map(|(_, held)| held);
+        let movable = requeued.chain(self.redeliveries.within(wanted)).map(|held| (held, true));
         for (HeldRange { first, count, attempts, .. }, can_move) in
-            movable.chain(self.failed.held().map(|held| (held, false)))
+            movable.chain(self.failed.within(wanted).map(|held| (held, false)))
         {
             note(first, first + count, attempts, can_move);
         }
         for (key, deferred) in self.deferred.within(wanted) {
             note(key.sequence, key.sequence + 1, deferred.attempts, true);
         }
-        for (&sequence, &attempts) in &self.parked {
+        for (sequence, attempts) in self.parked_within(wanted) {
             note(sequence, sequence + 1, attempts, false);
         }
         for (first, end) in wanted.within(self.cursor.next, tail.mark()) {
@@ -315,7 +314,7 @@ impl Queue {
         }
         self.requeued.take(ranges);
         self.deferred.take(ranges);
-        self.parked.retain(|sequence, _| !ranges.contains(*sequence));
+        self.take_parked(ranges);
         self.redeliveries.finish(ranges);
         self.take_waiting(ranges, tail);
     }

@@ -12,10 +12,8 @@ impl Queue {
         let deferred = self.deferred.within(ranges).filter(|(_, it)| it.due > 0);
         let mut delayed: RangeSet = deferred.map(|(key, _)| key.sequence..key.sequence + 1).collect();
         // A scheduled message keeps its time in a replay.
-        for held in self.redeliveries.held().filter(|held| held.due > 0) {
-            for scheduled in tail.due_from(wall + 1, held.first..held.first + held.count) {
-                delayed.extend(ranges.within(scheduled.start, scheduled.end));
-            }
+        for held in self.redeliveries.within(ranges).filter(|held| held.due > 0) {
+            delayed.extend(tail.due_from(wall + 1, held.first..held.first + held.count));
         }
         delayed
     }

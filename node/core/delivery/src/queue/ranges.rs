@@ -26,7 +26,7 @@ impl Queue {
     /// Finish all messages in `ranges` that have reached the channel: in flight, requeued, deferred, awaiting redelivery, or waiting for
     /// their first delivery. With a `cause`, make dead letters of them. Return how many messages each client had in flight.
     ///
-    /// Costs no more than the channel holds, however long the ranges are.
+    /// Costs no more than the channel holds of them, however long the ranges are.
     pub fn finish_ranges(
         &mut self,
         ranges: &RangeSet,
@@ -34,15 +34,14 @@ impl Queue {
         tail: &Tail,
     ) -> BTreeMap<u64, u64> {
         let mut lost = BTreeMap::new();
-        // Each batch of dead letters ends here, and must not cost a walk over all retries and scheduled messages.
+        // Each batch of dead letters ends here, and must not cost an index of all retries and scheduled messages.
         if self.failed.has_all(ranges) {
             self.remove_failed(ranges, cause);
             self.free_idle_cache();
             return lost;
         }
 
-        let held = self.flight.window.iter().filter(|(sequence, _)| ranges.contains(*sequence));
-        let held: Vec<_> = held.map(|(sequence, slot)| (sequence, slot.client)).collect();
+        let held = Vec::from_iter(self.flight.window.within(ranges).map(|(it, slot)| (it, slot.client)));
         for (sequence, client) in held {
             if let Ok(slot) = self.flight.window.take(sequence, client) {
                 *lost.entry(client).or_default() += 1;
@@ -53,8 +52,7 @@ impl Queue {
         for (key, deferred) in self.deferred.take(ranges) {
             self.complete_range(key.sequence, key.sequence + 1, deferred.attempts, cause);
         }
-        for sequence in Vec::from_iter(self.parked.keys().copied().filter(|it| ranges.contains(*it))) {
-            let attempts = self.parked.remove(&sequence).unwrap_or(0);
+        for (sequence, attempts) in self.take_parked(ranges) {
             self.complete_range(sequence, sequence + 1, attempts, cause);
         }
         for (first, end) in self.redeliveries.finish(ranges) {
@@ -70,6 +68,14 @@ impl Queue {
         }
         self.free_idle_cache();
         lost
+    }
+
+    pub(super) fn take_parked(&mut self, ranges: &RangeSet) -> Vec<(u64, u16)> {
+        let taken = Vec::from_iter(self.parked_within(ranges));
+        for (sequence, _) in &taken {
+            self.parked.remove(sequence);
+        }
+        taken
     }
 
     fn remove_failed(&mut self, ranges: &RangeSet, cause: Option<Cause>) {
@@ -158,11 +164,10 @@ impl Queue {
         ranges: &RangeSet,
         tail: &Tail,
     ) -> impl Iterator<Item = Range<u64>> {
-        let held = self.held_within(ranges).into_iter();
-        let held = held.flat_map(|held| ranges.within(held.first, held.first + held.count));
+        let held = self.held_within(ranges).map(|held| held.first..held.first + held.count);
         let waiting = ranges.within(self.cursor.next, tail.mark());
         let waiting = waiting.flat_map(|(first, end)| tail.waiting(first..end));
-        held.map(|(first, end)| first..end).chain(waiting)
+        held.chain(waiting)
     }
 
     /// The messages in `ranges` that the channel is done with, and that the topic still has.
@@ -174,9 +179,13 @@ impl Queue {
             tail.deferred_in(reached..tail.mark())
                 .flat_map(|run| ranges.within(run.span.first, run.span.end())),
         );
-        let lowest = wanted.iter().next().map_or(u64::MAX, |(first, _)| first);
-        self.held_from(lowest).for_each(|held| wanted.remove(held.first, held.first + held.count));
-        wanted.ranges().flat_map(|range| tail.existing(range)).collect()
+        self.not_held(&wanted).ranges().flat_map(|range| tail.existing(range)).collect()
+    }
+
+    fn not_held(&self, ranges: &RangeSet) -> RangeSet {
+        let mut rest = ranges.clone();
+        self.held_within(ranges).for_each(|held| rest.remove(held.first, held.first + held.count));
+        rest
     }
 
     /// Deliver the messages of `run`, which the journal had lost: now, or `at` node time if they were deferred. The channel
@@ -198,8 +207,7 @@ impl Queue {
     /// where they are, and can be read again.
     pub fn repair(&mut self, run: &Run, finished: &RangeSet, at: Option<u64>, tail: &Tail) {
         self.note_if_fetched(run.span, run.due);
-        let mut dropped = RangeSet::from_iter([(run.span.first, run.span.end())]);
-        self.held_from(run.span.first).for_each(|held| dropped.remove(held.first, held.first + held.count));
+        let dropped = self.not_held(&RangeSet::from_iter([(run.span.first, run.span.end())]));
         for range in dropped.iter() {
             self.take_restored(range, run.due, finished, at);
         }

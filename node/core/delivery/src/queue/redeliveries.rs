@@ -10,7 +10,7 @@ use bruit_journal::{
     ranges::{RangeMap, RangeSet},
 };
 
-use super::{cache::Cache, source::Source};
+use super::{cache::Cache, parts_within, source::Source};
 use crate::tail::{Lookup, Tail};
 
 /// Ranges among which the oldest message is looked for, or the first one that has to be read.
@@ -152,6 +152,9 @@ impl Redeliveries {
     /// Remove the messages in `ranges`, and return them.
     pub(super) fn finish(&mut self, ranges: &RangeSet) -> Vec<(u64, u64)> {
         let mut finished = Vec::new();
+        if self.within(ranges).next().is_none() {
+            return finished;
+        }
         let mut before = std::mem::take(self);
         self.total = before.total;
         self.since = std::mem::take(&mut before.since);
@@ -228,7 +231,16 @@ impl Redeliveries {
         front.chain(self.behind.iter().copied())
     }
 
-    pub(super) fn held(&self) -> impl Iterator<Item = HeldRange> + '_ {
+    /// Those with these numbers. They lie in the order of their turns, so each other range costs a comparison.
+    pub(super) fn within(&self, ranges: &RangeSet) -> impl Iterator<Item = HeldRange> {
+        let (lowest, end) = (ranges.first().unwrap_or(u64::MAX), ranges.end());
+        // A new dead letter usually has a higher number than all earlier ones, which may be millions.
+        let all = (lowest < self.end).then(|| self.held()).into_iter().flatten();
+        let near = all.filter(move |held| held.first < end && lowest < held.first + held.count);
+        near.flat_map(|held| parts_within(held, ranges))
+    }
+
+    fn held(&self) -> impl Iterator<Item = HeldRange> + '_ {
         let range =
             |first, end: u64, due| HeldRange { first, count: end - first, due, attempts: 0, length: 0 };
         let ready = self.ready().map(move |(first, end)| range(first, end, 0));

@@ -1,10 +1,10 @@
 //! Messages that a channel is to deliver again, or whose delay is over, in the order of their turns. Pure.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{collections::BTreeMap, iter, ops::Range};
 
 use bruit_journal::{checkpoint::HeldRange, ranges::RangeSet};
 
-use super::turns::Place;
+use super::{parts_within, turns::Place};
 
 #[derive(Debug, Default)]
 pub(super) struct Requeued {
@@ -93,11 +93,7 @@ impl Requeued {
     pub(super) fn first_within(&self, place: Place, numbers: Range<u64>) -> Option<HeldRange> {
         let ranges = &self.maps[map_of(place)];
         let (start, end) = (Key::new(place, numbers.start), Key::new(place, numbers.end));
-        let reaches = |(key, range): &(&Key, &(u64, u16))| start < key.after(range.0);
-        let (key, &(count, attempts)) = Some(ranges.first_key_value()?)
-            .filter(reaches)
-            .or_else(|| ranges.range(..=start).next_back().filter(reaches))
-            .or_else(|| ranges.range(start..).next())?;
+        let (key, &(count, attempts)) = reaching(ranges, start)?;
 
         let (first, end) = (start.max(*key), end.min(key.after(count)));
         (first < end).then(|| held(first, (end.first() - first.first(), attempts)))
@@ -146,23 +142,38 @@ impl Requeued {
         }
     }
 
+    /// The messages with these `numbers`, each with its place. Those in between are leapt over, so a few of many cost a lookup or two
+    /// for each place.
+    pub(super) fn within(&self, numbers: &RangeSet) -> impl Iterator<Item = (Place, HeldRange)> {
+        self.maps.iter().enumerate().flat_map(move |(map, ranges)| {
+            let mut ahead = ranges.range(..);
+            let overlapping = iter::from_fn(move || {
+                loop {
+                    let (key, range) = ahead.next()?;
+                    let wanted =
+                        numbers.overlapping(key.first(), u64::MAX).next().map_or(u64::MAX, |it| it.0);
+                    if wanted < key.first() + range.0 {
+                        return Some((key.place(map), held(*key, *range)));
+                    }
+                    ahead = ranges.range(reaching(ranges, Key::new(key.place(map), wanted))?.0..);
+                }
+            });
+            overlapping.flat_map(|(place, held)| parts_within(held, numbers).map(move |part| (place, part)))
+        })
+    }
+
+    /// The first number of each sorted range from `from` on.
+    pub(super) fn sorted_from(&self, from: u64) -> impl Iterator<Item = u64> {
+        self.maps[map_of(Place::Sorted)].range(Key::new(Place::Sorted, from)..).map(|(key, _)| key.first())
+    }
+
     /// Take out the messages in `ranges`.
     pub(super) fn take(&mut self, ranges: &RangeSet) -> Vec<HeldRange> {
-        let mut taken = Vec::new();
-        let maps = std::mem::take(self).maps.into_iter().enumerate();
-        let all = maps.flat_map(|(map, old)| {
-            old.into_iter().map(move |(key, range)| (key.place(map), key.first(), range))
-        });
-        for (place, first, (count, attempts)) in all {
-            for (first, end, is_taken) in ranges.parts(first, first + count) {
-                let count = end - first;
-                match is_taken {
-                    Some(()) => taken.push(HeldRange { first, count, due: 0, attempts, length: 0 }),
-                    None => self.put(place, first, count, attempts),
-                }
-            }
+        let found = Vec::from_iter(self.within(ranges));
+        for (place, held) in &found {
+            self.remove(*place, held.first..held.first + held.count);
         }
-        taken
+        found.into_iter().map(|(_, held)| held).collect()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = HeldRange> + '_ {
@@ -189,13 +200,42 @@ impl Requeued {
     }
 }
 
+/// The range that has the message at `start`, or else the next one.
+fn reaching(ranges: &Ranges, start: Key) -> Option<(&Key, &(u64, u16))> {
+    let reaches = |(key, range): &(&Key, &(u64, u16))| start < key.after(range.0);
+    Some(ranges.first_key_value()?)
+        .filter(reaches)
+        .or_else(|| ranges.range(..=start).next_back().filter(reaches))
+        .or_else(|| ranges.range(start..).next())
+}
+
 const fn held(key: Key, (count, attempts): (u64, u16)) -> HeldRange {
     HeldRange { first: key.first(), count, due: 0, attempts, length: 0 }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::{collection::vec, prelude::*};
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn leaping_finds_what_a_walk_does(places in vec(0_usize..5, 0..60), wanted in vec((0_u64..60, 1_u64..9), 0..6)) {
+            let all = [Place::InLine(0), Place::InLine(7), Place::Unsorted, Place::Sorted];
+            let mut requeued = Requeued::default();
+            for (number, place) in (0..).zip(places) {
+                all.get(place).into_iter().for_each(|place| requeued.put(*place, number, 1, 1));
+            }
+            let wanted = RangeSet::from_iter(wanted.into_iter().map(|(first, count)| first..first + count));
+            let numbers = |held: HeldRange| held.first..held.first + held.count;
+            let (walked, left): (Vec<_>, Vec<_>) = requeued.iter().flat_map(numbers).partition(|it| wanted.contains(*it));
+
+            prop_assert_eq!(Vec::from_iter(requeued.take(&wanted).into_iter().flat_map(numbers)), walked);
+            prop_assert_eq!(requeued.messages(), left.len() as u64);
+            prop_assert_eq!(Vec::from_iter(requeued.iter().flat_map(numbers)), left);
+        }
+    }
 
     #[test]
     fn neighbours_with_one_place_are_one_range_in_whatever_order_they_come() {

@@ -7,6 +7,7 @@ mod delays;
 mod fairness;
 mod fetched;
 mod gates;
+mod held;
 mod hot_keys;
 mod model;
 mod reads;
