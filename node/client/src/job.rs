@@ -191,12 +191,17 @@ impl Job {
     }
 
     async fn settle(&self, request: &str) -> Result<(), Error> {
-        let has_counted = match self.0.settled.get() {
-            Some(has_counted) => *has_counted,
-            None => self.send(request, Instant::now() + self.0.lease).await?,
-        };
+        if self.0.settled.get().is_none() {
+            let has_counted = self.send(request, Instant::now() + self.0.lease).await?;
+            self.0.settled.get_or_init(|| has_counted);
+        }
+        self.settlement().unwrap_or(Ok(()))
+    }
+
+    /// Whether its ack or nack has counted, once a node has responded.
+    pub(crate) fn settlement(&self) -> Option<Result<(), Error>> {
         let lost = || Error::new(ErrorKind::Lost, format!("the lease of message {} has ended", self.id()));
-        self.0.settled.get_or_init(|| has_counted).then_some(()).ok_or_else(lost)
+        self.0.settled.get().map(|has_counted| has_counted.then_some(()).ok_or_else(lost))
     }
 
     /// Extend the lease until it is lost or the message is settled.

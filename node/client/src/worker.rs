@@ -6,6 +6,7 @@
 //! This file has the settings. A run is one of two loops: for a [`shared`] channel, or for a [`broadcast`]. Both get their jobs from a
 //! [`puller`], and hand them to a [`runner`]. Only handlers have tasks of their own, so dropping a run ends all of it.
 
+mod ack_groups;
 mod batch;
 mod broadcast;
 mod own_channel;

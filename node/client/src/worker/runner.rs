@@ -6,7 +6,7 @@ use bruit_env::BoxFut;
 use futures_util::FutureExt;
 use tokio::{select, sync::oneshot, time::timeout};
 
-use super::Worker;
+use super::{Worker, ack_groups::AckGroups};
 use crate::{failure::Failure, job::Job};
 
 type Outcome = Result<(), Failure>;
@@ -16,6 +16,7 @@ type MakeTask = dyn Fn(Job, oneshot::Sender<Outcome>) -> BoxFut<'static, ()> + S
 pub(super) struct Runner<'a> {
     worker: &'a Worker,
     make_task: Box<MakeTask>,
+    acks: AckGroups,
 }
 
 impl<'a> Runner<'a> {
@@ -38,7 +39,7 @@ impl<'a> Runner<'a> {
                 }
             })
         });
-        Self { worker, make_task }
+        Self { worker, make_task, acks: AckGroups::default() }
     }
 
     /// Run the handler in a task of its own. There, one that panics or computes does not keep leases from being extended.
@@ -57,7 +58,11 @@ impl<'a> Runner<'a> {
     pub(super) async fn answer(&self, job: &Job, outcome: &Outcome) {
         let _answering = self.worker.isolation.answering();
         let settled = match outcome {
-            Ok(()) => job.ack().await,
+            Ok(()) => {
+                self.acks.ack(job).await;
+                // Without a response, the warning has been given.
+                job.settlement().unwrap_or(Ok(()))
+            }
             Err(failure) => job.nack(failure).await,
         };
         if let Err(why) = settled {

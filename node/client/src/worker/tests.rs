@@ -1,6 +1,6 @@
 //! Workers against a stand-in for a node, with a paused clock.
 
-use std::{future::ready, io, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, future::ready, io, sync::Arc, time::Duration};
 
 use bruit_env::real;
 use parking_lot::Mutex;
@@ -173,4 +173,16 @@ async fn an_invalid_name_fails_a_worker_unless_it_is_stopped_already() {
         assert_eq!(worker.run_until(ready(()), handle).await, Ok(()));
     }
     assert!(node.requests.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_that_end_together_share_an_ack_if_one_node_stores_their_messages() {
+    let (node, client) = StandIn::with(&["0001a-100", "0002b-100", "0001c-100", "0001d-150"]).await;
+    client.worker("t", "c").concurrency(4).run_until(after_ms(200), handle).await.unwrap();
+
+    let mut acks = Vec::from_iter(node.requests.lock().iter().filter(|it| it.contains("/ack")).cloned());
+    acks.sort();
+    let shared = acks[0].strip_prefix("100 /ack receipt=").unwrap();
+    assert_eq!(BTreeSet::from_iter(shared.split(',')), ["0001a-100", "0001c-100"].into());
+    assert_eq!(acks[1..], ["100 /ack receipt=0002b-100", "150 /ack receipt=0001d-150"]);
 }
