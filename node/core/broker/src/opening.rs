@@ -160,8 +160,7 @@ impl Broker {
             let replays = replays.remove(name.as_str()).unwrap_or_default();
             broker.topics.insert(Topic::recovered(name.into(), &shared, topic, replays, &beginnings));
         }
-        let committer = Committer::new(Arc::clone(&broker), writer, exit.clone());
-        let committed = env.spawn.watched(committer.run());
+        let committed = env.spawn.watched(Committer::new(Arc::clone(&broker), writer, exit.clone()).run());
         env.spawn.spawn(Box::pin(Arc::clone(&shared.timer).run(clock)));
         env.background.spawn(Box::pin(dead_lettering::run(Arc::clone(&broker), exit.clone())));
         env.background.spawn(Box::pin(bounds::run(Arc::clone(&broker), exit.clone())));
