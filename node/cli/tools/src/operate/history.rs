@@ -82,7 +82,7 @@ pub struct PeekArgs {
     /// Only messages that are waiting, deferred, in-flight or done
     #[arg(long)]
     state: Option<String>,
-    /// How many messages to show
+    /// How many messages to show, at most 1000
     #[arg(short = 'n', long, default_value_t = 20)]
     count: usize,
     #[command(flatten)]
@@ -119,8 +119,8 @@ pub struct SkipArgs {
 /// Arguments of `bruit cancel`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Drops messages that were published for a later time, in all channels of their topic. What is due already is \
-    left alone: `bruit skip` drops that.\n\n\
+    after_help = "Drops messages that were published for a time that has not come, in all channels of their topic, also if \
+    they were promoted. Others are left alone: `bruit skip` drops those.\n\n\
     Exit codes: 0 done, 2 not confirmed with --yes, 3 unknown name or no such message, 4 some may not be cancelled."
 )]
 pub struct CancelArgs {
@@ -252,9 +252,7 @@ pub async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
     let found: Messages = http::read(&document, "shows its messages")?;
     args.show.print(&document, |wide| shown(&found.messages, wide))?;
     if args.count > MESSAGES_MAX && found.messages.len() >= MESSAGES_MAX {
-        remark!(
-            "bruit: there may be more: a node shows {MESSAGES_MAX} messages at a time, and --from goes on"
-        );
+        remark!("bruit: there may be more: a peek shows at most {MESSAGES_MAX} messages, and --from goes on");
     }
     search.remark_on_gaps();
     Ok(search.end(&args.queue))
