@@ -92,6 +92,27 @@ class Apart(AmqpCase):
         until("both have it", lambda: has_arrived(late) and has_arrived(known))
         self.assertEqual(got, {known: [b"owed"], late: [b"owed"]})
 
+    def test_each_late_binding_is_owed_only_what_came_after_it(self):
+        nodes = self.mesh(3)
+        binder, publisher = map(self.channel, nodes[:2])
+        exchange = new_exchange(binder, "fanout")
+        first = bound_queue(binder, exchange)
+        queues = [new_queue(binder) for _ in range(3)]
+        confirm(publisher, "", b"old", exchange=exchange)
+        time.sleep(3)  # Longer than clocks may differ unnoticed.
+
+        # It dies before it has saved that this binding came in time. The others come while it is away, and just after.
+        binder.call("queue.bind", queue=queues[0], exchange=exchange)
+        nodes[1].crash()
+        binder.call("queue.bind", queue=queues[1], exchange=exchange)
+        again = self.again(nodes[1])
+        until("it is back", lambda: again.alive() == 3)
+        binder.call("queue.bind", queue=queues[2], exchange=exchange)
+        confirm(self.channel(again), "", b"new", exchange=exchange)
+
+        time.sleep(8)  # Longer than a node waits to be told the age of a change.
+        self.assertEqual([set(bodies(binder.take_all(it))) for it in [first, *queues]], [{b"old", b"new"}, *[{b"new"}] * 3])
+
     def test_a_node_that_retires_before_it_hears_of_a_binding_is_reported(self):
         binder, *others = self.mesh(3)
         channel = self.channel(binder)

@@ -1,13 +1,13 @@
 //! Tells which publishes of this node have missed routes, and by which routes they have gone instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_policy::{Policies, Policy, amqp::former::FormerBinding, is_route, is_source};
 use bruit_wire::WallMs;
 
 use super::{
     Changes,
-    policy_changes::{OwedBinding, no_later_than, policies_before},
+    policy_changes::{OwedBinding, PolicyChange, no_later_than, policies_before},
 };
 use crate::membership::lateness::CLOCKS_APART_MS;
 
@@ -19,6 +19,8 @@ pub struct LateRoutes {
     periods: Vec<(i64, Policies)>,
     /// The bindings among them, each with the last timestamp that has missed it.
     bindings: Vec<(FormerBinding, i64)>,
+    /// All changes that it has listed, also those that it has followed in time.
+    changes: Vec<PolicyChange>,
     /// For [`finish`].
     count: usize,
 }
@@ -27,7 +29,42 @@ pub struct LateRoutes {
 /// then be routed twice.
 const PERIODS_MAX: usize = 8;
 
+/// Most times that are told apart among those from which changes are owed, since each takes a search in each source.
+const BEGINNINGS_MAX: usize = 256;
+
 impl LateRoutes {
+    /// Times from which some of them are owed, in ms since the epoch and in order. A change whose time is left out counts from the
+    /// one before it.
+    pub fn beginnings_ms(&self) -> Vec<u64> {
+        let all = BTreeSet::from_iter(self.changes.iter().filter_map(|it| Some(it.owed_from?.wall.0)));
+        let step = all.len().div_ceil(BEGINNINGS_MAX).max(1);
+        all.into_iter().step_by(step).collect()
+    }
+
+    /// The source and key of each route that was added only after a publish, and so is not owed to it. The publish has this
+    /// timestamp, and is known to have come before `before_ms`.
+    pub fn added_after(&self, timestamp: i64, before_ms: u64) -> impl Iterator<Item = (&str, &str)> {
+        let mut are_later = BTreeMap::new();
+        for change in self.unfollowed_at(timestamp) {
+            let is_later =
+                are_later.entry((&*change.pattern, &*change.key)).or_insert(change.before.is_none());
+            *is_later &= change.owed_from.is_none_or(|from| from.wall.0 >= before_ms);
+        }
+        are_later.into_iter().filter(|(_, is_later)| *is_later).map(|(name, _)| name)
+    }
+
+    /// The changes that this node had yet to follow when it stamped a publish.
+    fn unfollowed_at(&self, timestamp: i64) -> impl Iterator<Item = &PolicyChange> {
+        self.changes.iter().filter(move |it| it.followed_at.is_none_or(|followed| timestamp <= followed))
+    }
+
+    /// Whether publishes with these timestamps have missed the same changes.
+    pub fn are_alike(&self, one: i64, other: i64) -> bool {
+        let is_between = |until: i64| one.min(other) <= until && until < one.max(other);
+        let ends = self.periods.iter().map(|it| it.0).chain(self.bindings.iter().map(|it| it.1));
+        !ends.chain(self.changes.iter().filter_map(|it| it.followed_at)).any(is_between)
+    }
+
     /// From when on the publishes to a topic may have missed one, in ms since the epoch.
     pub fn owed_from_ms(&self, topic: &str) -> Option<u64> {
         self.sources.iter().filter(|(source, _)| is_source(source, topic)).map(|(_, from)| from.0).min()
@@ -89,7 +126,7 @@ pub(crate) fn due(changes: &Changes, configured: &[Policy]) -> Option<LateRoutes
             _ => periods.push((followed_at, routes_before(index))),
         }
     }
-    Some(LateRoutes { sources, periods, bindings, count })
+    Some(LateRoutes { sources, periods, bindings, changes: all, count })
 }
 
 /// See [`MeshPolicies::finish_late_routes`](crate::MeshPolicies::finish_late_routes).

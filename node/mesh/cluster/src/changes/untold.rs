@@ -3,7 +3,7 @@
 //! They are not saved: no monotonic clock outlasts a restart.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -18,6 +18,8 @@ use super::policy_changes::PolicyName;
 const COMMAND: Duration = Duration::from_secs(2);
 /// For how long it stays in any case, since a node may just be joining.
 const KEPT_MIN: Duration = Duration::from_secs(60);
+/// A member that is still alive so long after it was told has saved that. It takes less to notice a crash.
+const SAVED_AFTER: Duration = Duration::from_secs(30);
 /// Most policies that stay for longer, or that a member is reminded of at once. As many of temporary queues stay besides.
 const POLICIES_MAX: usize = 4096;
 /// Most changes of one policy.
@@ -50,6 +52,16 @@ pub(crate) struct Untold {
     next: u64,
     /// The members that have been told of all.
     up_to_date: BTreeSet<NodeId>,
+    unsaved: BTreeMap<NodeId, Unsaved>,
+}
+
+/// What a member was told, and would not know after a crash. It would then take those changes for an hour old.
+#[derive(Debug, Default)]
+struct Unsaved {
+    /// The generation in which it was told the first of them.
+    generation: u64,
+    /// When it was told of each change, and that one's number.
+    changes: VecDeque<(Duration, u64)>,
 }
 
 #[derive(Debug)]
@@ -115,6 +127,21 @@ impl Untold {
         })
     }
 
+    /// Note that a member is alive in this generation. If it has restarted, it has to be told the latest changes again.
+    pub(crate) fn see(&mut self, member: NodeId, generation: u64, now: Duration) {
+        let Some(mut unsaved) = self.unsaved.remove(&member) else { return };
+        if generation > unsaved.generation {
+            let lost = BTreeSet::from_iter(unsaved.changes.into_iter().map(|(_, number)| number));
+            for change in self.policies.values_mut().flatten().filter(|it| lost.contains(&it.number)) {
+                change.told.remove(&member);
+            }
+            self.up_to_date.remove(&member);
+            return;
+        }
+        while unsaved.changes.pop_front_if(|(told_at, _)| now >= *told_at + SAVED_AFTER).is_some() {}
+        self.unsaved.extend((!unsaved.changes.is_empty()).then_some((member, unsaved)));
+    }
+
     /// The changes whose barrier has not reached a member.
     pub(crate) fn missed_by(&mut self, member: NodeId, now: Duration) -> Option<Subject> {
         if self.up_to_date.contains(&member) {
@@ -134,7 +161,7 @@ impl Untold {
     /// Take what a member is told that has followed a barrier, `in_time` for its command or not.
     pub(crate) fn tell(
         &mut self,
-        member: NodeId,
+        (member, generation): (NodeId, u64),
         subject: &Subject,
         in_time: bool,
         now: Duration,
@@ -146,6 +173,8 @@ impl Untold {
                 self.policies.get_mut(name).into_iter().flatten().filter(|it| it.number < subject.end)
             {
                 if change.told.insert(member) {
+                    let first = || Unsaved { generation, ..Unsaved::default() };
+                    self.unsaved.entry(member).or_insert_with(first).changes.push_back((now, change.number));
                     let is_late = !(in_time && subject.awaited.contains(&change.number));
                     age.changes.push(change.set_ms);
                     age.age_ms = age
@@ -161,8 +190,12 @@ impl Untold {
     /// Forget what all `members` have been told. `None` if this node does not know them yet.
     pub(crate) fn forget(&mut self, members: Option<&[NodeId]>, now: Duration) {
         let behind = members.map(|all| Vec::from_iter(all.iter().filter(|it| !self.up_to_date.contains(it))));
-        let is_awaited =
-            |it: &Change| behind.as_ref().is_none_or(|all| all.iter().any(|id| !it.told.contains(id)));
+        self.unsaved.retain(|member, _| members.is_none_or(|all| all.contains(member)));
+        let first_unsaved = self.unsaved.values().flat_map(|it| &it.changes).map(|(_, number)| *number).min();
+        let is_awaited = |it: &Change| {
+            first_unsaved.is_some_and(|first| first <= it.number)
+                || behind.as_ref().is_none_or(|all| all.iter().any(|id| !it.told.contains(id)))
+        };
         let (mut for_temporary, mut for_others) = (POLICIES_MAX, POLICIES_MAX);
         self.policies.retain(|(pattern, key), changes| {
             let (room, longest) = match Churn::of_policy(pattern, key) {
@@ -207,9 +240,12 @@ mod tests {
     fn a_barrier_that_comes_in_time_does_not_hide_an_earlier_one_that_was_missed() {
         let mut untold = Untold::default();
         let first = change(&mut untold, Duration::ZERO);
-        untold.tell(MEMBERS[0], &first, true, Duration::ZERO);
+        untold.tell((MEMBERS[0], 1), &first, true, Duration::ZERO);
         let second = change(&mut untold, COMMAND);
-        assert_eq!(MEMBERS.map(|it| untold.tell(it, &second, true, COMMAND)[0].age_ms), [None, Some(2000)]);
+        assert_eq!(
+            MEMBERS.map(|it| untold.tell((it, 1), &second, true, COMMAND)[0].age_ms),
+            [None, Some(2000)]
+        );
     }
 
     #[test]
@@ -220,11 +256,31 @@ mod tests {
         for member in MEMBERS {
             untold.forget(Some(&MEMBERS), KEPT_MIN);
             let missed = untold.missed_by(member, KEPT_MIN).unwrap();
-            assert_eq!(untold.tell(member, &missed, true, KEPT_MIN)[0].age_ms, Some(60_000));
+            assert_eq!(untold.tell((member, 1), &missed, true, KEPT_MIN)[0].age_ms, Some(60_000));
         }
+        MEMBERS.into_iter().for_each(|member| untold.see(member, 1, KEPT_MIN + SAVED_AFTER));
         untold.forget(None, KEPT_MIN);
         assert!(!untold.is_empty());
         untold.forget(Some(&MEMBERS), KEPT_MIN);
         assert!(untold.is_empty());
+    }
+
+    #[test]
+    fn a_member_that_restarts_soon_after_it_was_told_is_told_again() {
+        let (mut untold, [crashes, lasts]) = (Untold::default(), MEMBERS);
+        let subject = change(&mut untold, Duration::ZERO);
+        for member in MEMBERS {
+            untold.tell((member, 1), &subject, true, Duration::ZERO);
+            assert!(untold.missed_by(member, COMMAND).is_none());
+        }
+        untold.see(lasts, 1, SAVED_AFTER);
+        let later = 10 * KEPT_MIN;
+        untold.forget(Some(&MEMBERS), later);
+        assert_eq!(untold.unknown_to(crashes).count(), 0, "it has missed no route, even if it stays away");
+
+        MEMBERS.into_iter().for_each(|member| untold.see(member, 2, later));
+        assert!(untold.missed_by(lasts, later).is_none());
+        let again = untold.missed_by(crashes, later).unwrap();
+        assert_eq!(untold.tell((crashes, 2), &again, true, later)[0].age_ms, Some(600_000));
     }
 }

@@ -90,7 +90,14 @@ struct Recent {
 /// Late routes, and the messages of each source that have yet to be looked at.
 struct CatchUp {
     routes: Arc<LateRoutes>,
-    sources: Vec<(Arc<Topic>, Range<u64>)>,
+    sources: Vec<Source>,
+}
+
+struct Source {
+    topic: Arc<Topic>,
+    numbers: Range<u64>,
+    /// The first number from each of the routes' [beginnings](LateRoutes::beginnings_ms) on, with that time.
+    beginnings: Vec<(u64, u64)>,
 }
 
 impl LateWork {
@@ -111,10 +118,9 @@ fn why_stuck(source: &TopicName, why: &Refused) -> String {
     format!("messages of {source} have missed a route, and cannot take it yet: {why}")
 }
 
-fn unrouted_in(sources: &[(Arc<Topic>, Range<u64>)]) -> Vec<(TopicName, u64)> {
-    let count =
-        |topic: &Topic, numbers: &Range<u64>| topic.messages().published_between(numbers.start, numbers.end);
-    sources.iter().map(|(topic, numbers)| (topic.name().clone(), count(topic, numbers))).collect()
+fn unrouted_in(sources: &[Source]) -> Vec<(TopicName, u64)> {
+    let count = |it: &Source| it.topic.messages().published_between(it.numbers.start, it.numbers.end);
+    sources.iter().map(|it| (it.topic.name().clone(), count(it))).collect()
 }
 
 impl Recents {
@@ -198,11 +204,15 @@ impl PublishRouter {
 
     async fn begin_catch_up(&self, routes: Arc<LateRoutes>) -> CatchUp {
         self.flush().await;
-        let mut sources = Vec::new();
+        let (mut sources, times_ms) = (Vec::new(), routes.beginnings_ms());
         for topic in self.broker.topics() {
             if let Some(from_ms) = routes.owed_from_ms(topic.name().as_str()) {
                 let numbers = topic.positions().first_since(from_ms).await..topic.messages().end();
-                sources.push((topic, numbers));
+                let mut beginnings = Vec::new();
+                for time_ms in times_ms.iter().copied().filter(|it| *it > from_ms && !numbers.is_empty()) {
+                    beginnings.push((topic.positions().first_since(time_ms).await, time_ms));
+                }
+                sources.push(Source { topic, numbers, beginnings });
             }
         }
         self.mesh.policies().set_unrouted(unrouted_in(&sources), None);
@@ -212,10 +222,10 @@ impl PublishRouter {
     /// Go on as far as the targets allow. Return what is left. A source that is stuck holds up no other.
     async fn catch_up(self: &Arc<Self>, CatchUp { routes, mut sources }: CatchUp) -> Option<CatchUp> {
         let mut obstacle = None;
-        for (topic, numbers) in &mut sources {
+        for Source { topic, numbers, beginnings } in &mut sources {
             let mut copies = 0;
             while !numbers.is_empty() && !topic.is_closed() {
-                match self.route_page(topic, numbers, &routes).await {
+                match self.route_page(topic, numbers, beginnings, &routes).await {
                     Ok(count) => copies += count,
                     Err(why) => {
                         self.late.note_failure(topic.name(), &why);
@@ -229,7 +239,7 @@ impl PublishRouter {
             }
         }
 
-        sources.retain(|(topic, numbers)| !numbers.is_empty() && !topic.is_closed());
+        sources.retain(|it| !it.numbers.is_empty() && !it.topic.is_closed());
         self.mesh.policies().set_unrouted(unrouted_in(&sources), obstacle);
         if sources.is_empty() {
             self.mesh.policies().finish_late_routes(&routes);
@@ -243,6 +253,7 @@ impl PublishRouter {
         self: &Arc<Self>,
         topic: &Topic,
         numbers: &mut Range<u64>,
+        beginnings: &[(u64, u64)],
         routes: &LateRoutes,
     ) -> Result<usize, Refused> {
         let page = topic.messages().browse(numbers.start, PAGE_MESSAGES, PAGE_BYTES).await;
@@ -264,19 +275,27 @@ impl PublishRouter {
                 || (!routes.has_missed_all(it.timestamp) && clock.was_shown_early(it.timestamp / 1_000_000));
             if is_early { 0 } else { it.timestamp }
         };
-        let applied = |it: &(u64, MessageView<'_>)| routes.applied_at(earliest(it));
-        let missed = |it: &(u64, MessageView<'_>)| routes.bindings_missed_at(earliest(it)).count();
+        let before_ms = |(sequence, _): &(u64, MessageView<'_>)| {
+            beginnings.iter().find(|(first, _)| sequence < first).map_or(u64::MAX, |(_, time_ms)| *time_ms)
+        };
         // An exclusive queue gets only what was published after it was bound, so each batch needs an age.
         let is_exchange = Kind::of(topic.name().as_str()) == Some(Kind::Exchange);
         let second = |(_, it): &(u64, MessageView<'_>)| is_exchange.then_some(it.timestamp / 1_000_000_000);
         let mut copies = 0;
         for alike in stored.chunk_by(|one, next| {
-            applied(one).map(std::ptr::from_ref) == applied(next).map(std::ptr::from_ref)
+            routes.are_alike(earliest(one), earliest(next))
+                && (earliest(one) == 0) == (earliest(next) == 0)
+                && before_ms(one) == before_ms(next)
                 && second(one) == second(next)
-                && missed(one) == missed(next)
         }) {
-            let Some(before) = applied(&alike[0]) else { continue };
-            let due = self.policies_due(routes, earliest(&alike[0]));
+            let timestamp = earliest(&alike[0]);
+            let Some(before) = routes.applied_at(timestamp) else { continue };
+            let mut due = self.policies_due(routes, timestamp);
+            // Other routes of the source are owed from other times. Without a timestamp to go by, it takes them all.
+            if timestamp > 0 {
+                let later = routes.added_after(timestamp, before_ms(&alike[0]));
+                due = due.with_routes(later.map(|(source, key)| (source, key, None)));
+            }
             let messages = Vec::from_iter(alike.iter().map(|(sequence, it)| {
                 (
                     Content { headers: it.headers, body: it.body },
@@ -308,12 +327,12 @@ impl PublishRouter {
     }
 
     /// Today's policies, with the bindings that a publish with this timestamp has missed and that have been removed since.
-    fn policies_due(&self, routes: &LateRoutes, timestamp: i64) -> Arc<Policies> {
+    fn policies_due(&self, routes: &LateRoutes, timestamp: i64) -> Policies {
         let owed =
             routes.bindings_missed_at(timestamp).filter(|it| !self.has_lost_target(&it.route, it.bound_ms));
         let owed =
             owed.map(|FormerBinding { route, .. }| (&*route.pattern, &*route.key, Some(&*route.value)));
-        Arc::new(self.broker.policies().with_routes(owed))
+        self.broker.policies().with_routes(owed)
     }
 
     /// Whether the target of a binding has been deleted since that was made. Its successor is owed nothing.

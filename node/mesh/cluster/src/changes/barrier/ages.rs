@@ -11,10 +11,10 @@
 //! ```
 //!
 //! The age is read after T, so a delay on the way only makes the change seem older. Both nodes use only their monotonic clocks.
-//! A member that has missed the barrier gets a [reminder](super::reminders).
+//! A member that has missed the barrier gets a [reminder](super::reminders), and so does one that restarts soon after it.
 
 use bruit_delivery::queue::dropped::DropPolicy;
-use bruit_gossip::{NodeId, PolicyHistory};
+use bruit_gossip::{Peer, PolicyHistory};
 use bruit_policy::{is_route, plain_key};
 use bruit_wire::NodeMs;
 
@@ -64,12 +64,17 @@ pub(crate) fn note_saved(changes: &Changes) {
 /// Answer a member that has said that it follows.
 pub(super) async fn tell(
     changes: &Changes,
-    member: NodeId,
+    member: Peer,
     stream: &mut PeerStream,
     subject: &Subject,
     in_time: bool,
 ) {
-    let ages = changes.untold.lock().tell(member, subject, in_time, changes.core.now().elapsed);
+    let ages = changes.untold.lock().tell(
+        (member.id, member.generation),
+        subject,
+        in_time,
+        changes.core.now().elapsed,
+    );
     if !ages.is_empty() {
         // A node that gets no age goes by its last contact.
         drop(stream.send(&encode(&ages)).await);

@@ -28,6 +28,7 @@ fn remind(changes: &Arc<Changes>) {
 
     for member in others().filter(|it| it.is_live()) {
         let id = member.peer.id;
+        changes.untold.lock().see(id, member.peer.generation, now);
         let missed = changes.untold.lock().missed_by(id, now);
         if let Some(subject) = missed {
             drop(Round::of_policies(changes, subject, |it| it.peer.id == id));

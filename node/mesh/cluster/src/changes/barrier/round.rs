@@ -351,7 +351,7 @@ impl Conversation {
         if matches!(reply, Reply::Followed(_)) {
             // The user is answered only after the round has ended.
             let in_time = !self.reporter.is_closed();
-            ages::tell(&self.changes, self.member.peer.id, &mut stream, &self.subject, in_time).await;
+            ages::tell(&self.changes, self.member.peer, &mut stream, &self.subject, in_time).await;
         }
         Ok(reply)
     }
