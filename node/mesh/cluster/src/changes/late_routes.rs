@@ -21,6 +21,8 @@ pub struct LateRoutes {
     bindings: Vec<(FormerBinding, i64)>,
     /// All changes that it has listed, also those that it has followed in time.
     changes: Vec<PolicyChange>,
+    /// How many of those it makes up for now.
+    due: usize,
     /// For [`finish`].
     count: usize,
 }
@@ -41,21 +43,27 @@ impl LateRoutes {
         all.into_iter().step_by(step).collect()
     }
 
-    /// The source and key of each route that was added only after a publish, and so is not owed to it. The publish has this
-    /// timestamp, and is known to have come before `before_ms`.
-    pub fn added_after(&self, timestamp: i64, before_ms: u64) -> impl Iterator<Item = (&str, &str)> {
-        let mut are_later = BTreeMap::new();
-        for change in self.unfollowed_at(timestamp) {
-            let is_later =
-                are_later.entry((&*change.pattern, &*change.key)).or_insert(change.before.is_none());
-            *is_later &= change.owed_from.is_none_or(|from| from.wall.0 >= before_ms);
+    /// The source and key of each new route that a publish to `topic` is not to take now, mostly because it was added only afterwards.
+    /// The publish has this timestamp, and is known to have come before `before_ms`.
+    pub fn withheld(
+        &self,
+        topic: &str,
+        timestamp: i64,
+        before_ms: u64,
+    ) -> impl Iterator<Item = (&str, &str)> {
+        let mut routes = BTreeMap::new();
+        for (index, change) in self.changes.iter().enumerate() {
+            if change.followed_at.is_some_and(|followed| followed < timestamp) {
+                continue;
+            }
+            let is_later = change.owed_from.is_none_or(|from| from.wall.0 >= before_ms);
+            // One that waits to be told its age has only an estimate. The topic is read again in its turn, if it is its source.
+            let has_own_turn = index >= self.due && is_source(&change.pattern, topic);
+            let is_withheld =
+                routes.entry((&*change.pattern, &*change.key)).or_insert(change.before.is_none());
+            *is_withheld &= is_later || has_own_turn;
         }
-        are_later.into_iter().filter(|(_, is_later)| *is_later).map(|(name, _)| name)
-    }
-
-    /// The changes that this node had yet to follow when it stamped a publish.
-    fn unfollowed_at(&self, timestamp: i64) -> impl Iterator<Item = &PolicyChange> {
-        self.changes.iter().filter(move |it| it.followed_at.is_none_or(|followed| timestamp <= followed))
+        routes.into_iter().filter(|(_, is_withheld)| *is_withheld).map(|(name, _)| name)
     }
 
     /// Whether publishes with these timestamps have missed the same changes.
@@ -126,7 +134,7 @@ pub(crate) fn due(changes: &Changes, configured: &[Policy]) -> Option<LateRoutes
             _ => periods.push((followed_at, routes_before(index))),
         }
     }
-    Some(LateRoutes { sources, periods, bindings, changes: all, count })
+    Some(LateRoutes { sources, periods, bindings, changes: all, due, count })
 }
 
 /// See [`MeshPolicies::finish_late_routes`](crate::MeshPolicies::finish_late_routes).

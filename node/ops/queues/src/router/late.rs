@@ -293,8 +293,8 @@ impl PublishRouter {
             let mut due = self.policies_due(routes, timestamp);
             // Other routes of the source are owed from other times. Without a timestamp to go by, it takes them all.
             if timestamp > 0 {
-                let later = routes.added_after(timestamp, before_ms(&alike[0]));
-                due = due.with_routes(later.map(|(source, key)| (source, key, None)));
+                let withheld = routes.withheld(topic.name().as_str(), timestamp, before_ms(&alike[0]));
+                due = due.with_routes(withheld.map(|(source, key)| (source, key, None)));
             }
             let messages = Vec::from_iter(alike.iter().map(|(sequence, it)| {
                 (
