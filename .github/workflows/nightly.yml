@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [seeds, lost_third, predictions, clients, verdicts, twins, model, fuzz, macos, upgrades, demonstration, instructions, packages, audit, wide, hundred, real]
+        part: [seeds, lost_third, predictions, clients, verdicts, twins, model, fuzz, macos, upgrades, demonstration, instructions, features, packages, audit, wide, hundred, real]
     runs-on: ubuntu-latest
     timeout-minutes: 180
     container:
